@@ -1,4 +1,4 @@
-//! Creating a cluster automatically: which node does it, and what prevents it.
+//! Creates a cluster automatically: chooses the node that creates it, or lists the obstacles.
 
 use std::fmt;
 use std::sync::Arc;
@@ -7,55 +7,57 @@ use super::{Bootstrap, InitialCluster, InitialLog, LocalState, StoreContent, lis
 use crate::ids::{ClusterId, NodeId};
 use crate::membership::{Member, Membership, RecordedIncarnation, Role};
 
-/// How far bootstrap has come on one node.
+/// One node's progress in creating or joining a cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum BootstrapState {
-    /// The node belongs to no cluster, and these obstacles prevent a new one.
+    /// The node belongs to no cluster, and these obstacles prevent the creation of a cluster.
     Blocked(Vec<Obstacle>),
-    /// There are no obstacles: this peer is about to create the cluster.
+    /// Nothing prevents a new cluster, and the peer with this id is about to create it.
     AwaitingInitiator(NodeId),
-    /// An initial cluster is being written to disk.
+    /// The node has accepted the initial cluster with this id, and is writing it to disk.
     Joining(ClusterId),
     /// The node belongs to a cluster.
     Member {
-        /// The cluster.
+        /// The id of the node's cluster.
         cluster: ClusterId,
-        /// Until there is a leader: voters that are not known to have stored the initial cluster.
+        /// The voters that have not been seen to accept the initial cluster yet. The list is empty
+        /// once the cluster has had a leader.
         lacking: Vec<NodeId>,
     },
 }
 
-/// What prevents a new cluster.
+/// A reason why the nodes cannot create a cluster automatically.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Obstacle {
     /// This node is not in its own list of peers.
     Unlisted,
-    /// A peer is not connected, or has not reported yet.
+    /// This peer is not connected, or has not sent its report yet.
     Waiting(NodeId),
-    /// A peer has another list of peers.
+    /// A peer's list of configured peers differs from this node's list.
     OtherList {
-        /// The peer.
+        /// The peer whose list differs.
         peer: NodeId,
-        /// Nodes that only its list has.
+        /// Nodes that are in the peer's list but not in this node's list.
         more: Vec<NodeId>,
-        /// Nodes that only this node's list has.
+        /// Nodes that are in this node's list but not in the peer's list.
         fewer: Vec<NodeId>,
     },
-    /// A peer belongs to a cluster.
+    /// A peer already belongs to a cluster.
     InCluster {
-        /// The peer.
+        /// The peer that belongs to a cluster.
         peer: NodeId,
-        /// Its cluster.
+        /// The id of the peer's cluster.
         cluster: ClusterId,
-        /// Its leader, if it reports one.
+        /// The leader of the peer's cluster, if the peer reports a leader.
         leader: Option<NodeId>,
     },
-    /// Several nodes have a table from running standalone.
+    /// Each of these nodes has a table from running standalone, but a cluster can start from only
+    /// one table.
     Seeds(Vec<NodeId>),
 }
 
 impl Bootstrap {
-    /// Creates the cluster if this node is the initiator.
+    /// Creates the cluster if nothing prevents that and this node is the one chosen to create it.
     pub(super) fn initiate_if_due(&mut self) {
         let LocalState::Empty { seed } = self.state else {
             return;
@@ -73,10 +75,11 @@ impl Bootstrap {
         self.accept(initial);
     }
 
-    /// The node that is to create the cluster.
+    /// Returns the node that must create the cluster: the node with a table from running
+    /// standalone, or else the node with the lowest id.
     ///
     /// # Errors
-    /// What prevents a new cluster.
+    /// Returns the obstacles that prevent a new cluster.
     pub(super) fn initiator(&self) -> Result<NodeId, Vec<Obstacle>> {
         let mut obstacles = Vec::new();
         let mut seeds = Vec::new();
@@ -127,8 +130,8 @@ impl Bootstrap {
         }
     }
 
-    /// An initial cluster of all configured nodes. Those that are not voters are learners, which
-    /// become voters when they have caught up.
+    /// Builds an initial cluster of all configured nodes. Nodes that are not in `voters` start as
+    /// learners, and are promoted when they have caught up.
     pub(super) fn initial_cluster(
         &self,
         cluster: ClusterId,
@@ -140,7 +143,8 @@ impl Bootstrap {
             let (incarnation, statement) = match self.peers.get(&id) {
                 None => (Some(self.incarnation), Some(self.statement.clone())),
                 Some(peer) => {
-                    // A node that has another log cannot join with its present store.
+                    // Record no incarnation for a peer that already belongs to a cluster, because
+                    // that peer cannot join with its present store.
                     let info = peer.info.as_ref().filter(|info| info.content.is_free());
                     let incarnation = peer.incarnation.filter(|_| info.is_some());
                     (incarnation, info.map(|info| info.statement.clone()))
@@ -170,7 +174,8 @@ impl Bootstrap {
 }
 
 impl Obstacle {
-    /// Whether it may disappear without an operator, when peers start or a leader adds this node.
+    /// Returns whether the obstacle can disappear without an operator: when a peer starts, or when
+    /// a leader adds this node.
     pub fn is_temporary(&self) -> bool {
         match self {
             Obstacle::Waiting(_) => true,
@@ -181,7 +186,7 @@ impl Obstacle {
 }
 
 impl BootstrapState {
-    /// Whether an operator has to correct a configuration or to run `tcpffee cluster form`.
+    /// Returns whether an operator has to correct a configuration or run `tcpffee cluster form`.
     pub fn needs_operator(&self) -> bool {
         match self {
             BootstrapState::Blocked(obstacles) => !obstacles.iter().all(Obstacle::is_temporary),

@@ -1,4 +1,4 @@
-//! What a new cluster starts with: its id, its first members, and the start of its log.
+//! The state that a new cluster starts with: its id, its first members, and the start of its log.
 
 use std::sync::Arc;
 
@@ -7,33 +7,37 @@ use crate::entry::Payload;
 use crate::ids::{ClusterId, Incarnation, Index, NodeId, Position, StoreId, Term};
 use crate::membership::{Membership, Role};
 
-/// The index of a cluster's first entry, unless it continues an older log.
+/// The index of a cluster's first log entry, unless the cluster continues the log of an older
+/// cluster.
 pub const GENESIS: Index = Index(1);
 
-/// What a node writes to disk before it may vote in a new cluster.
+/// The id, first membership and start of the log of a new cluster. A node must write this to disk
+/// before it may vote in that cluster.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct InitialCluster {
-    /// The cluster's id.
+    /// The id of the new cluster.
     pub cluster: ClusterId,
-    /// The first membership. It names the incarnation of each voter that has reported.
+    /// The cluster's first membership. It records the incarnation of each voter that has sent a
+    /// report.
     pub membership: Arc<Membership>,
-    /// What the log starts with.
+    /// The content that the cluster's log starts with.
     pub log: InitialLog,
 }
 
-/// What the log of a new cluster starts with.
+/// The content that the log of a new cluster starts with.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum InitialLog {
-    /// The membership as a committed entry at index 1 in term 1, the same on every voter. Only
-    /// initial clusters with this log are sent to peers.
+    /// The log has only the membership, as a committed entry at index 1 in term 1, identical on
+    /// every voter. Only initial clusters with this kind of log are sent to peers.
     Empty,
-    /// A snapshot at index 1 in term 1, with the membership and the initiator's table. The
-    /// initiator is the only voter.
+    /// The log starts with a snapshot at index 1 in term 1. The snapshot holds the membership and
+    /// the standalone table of the node that creates the cluster. That node is the only voter.
     Seed,
-    /// The initiator's log, all of it taken as committed. The membership is the next entry, in a
-    /// term above all that the initiator knows. The initiator is the only voter.
+    /// The node that creates the cluster keeps its old log, and treats every entry as committed.
+    /// The new membership is the next entry, in a term higher than any that the node has seen. That
+    /// node is the only voter.
     Continued {
-        /// The last entry of that log.
+        /// The position of the last entry of the old log.
         after: Position,
     },
 }
@@ -41,34 +45,37 @@ pub enum InitialLog {
 /// Why a node rejects an initial cluster.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, thiserror::Error)]
 pub enum RejectReason {
-    /// Its members are not the configured peers.
+    /// The members of the initial cluster differ from this node's configured peers.
     #[error("its members differ from the [[peers]] of this node")]
     OtherPeers,
-    /// The node is no voter in it; the leader will send what the node needs.
+    /// This node is not a voter in the initial cluster. The leader will replicate the log to it
+    /// later.
     #[error("this node is not a voter in it")]
     NotAVoter,
-    /// It names another store of this node: the disk was wiped since.
+    /// The initial cluster names a different store for this node, so the node's disk has been wiped
+    /// since.
     #[error("it names store {named} for this node, which has another store now")]
     OtherStore {
-        /// The store that it names.
+        /// The store that the initial cluster names for this node.
         named: StoreId,
     },
-    /// The store is an older copy, which may lack what the node has promised.
+    /// This node's store is an older copy of the store that the initial cluster names, so it may
+    /// lack votes or entries that the node has acknowledged.
     #[error("it names start {named} of this node's store, so the store is an older copy")]
     OlderCopy {
-        /// The start that it names.
+        /// The store's start count as recorded in the initial cluster.
         named: u64,
     },
-    /// The node belongs to another cluster.
+    /// This node already belongs to a different cluster, which has this id.
     #[error("this node belongs to cluster {0}")]
     OtherCluster(ClusterId),
-    /// No initiator creates such an initial cluster.
+    /// The initial cluster is invalid: no correct node would have created and sent it.
     #[error("it is inconsistent")]
     Inconsistent,
 }
 
 impl InitialLog {
-    /// The index of the entry with the first membership.
+    /// Returns the index of the log entry that holds the cluster's first membership.
     pub fn first_index(self) -> Index {
         match self {
             InitialLog::Empty | InitialLog::Seed => GENESIS,
@@ -78,9 +85,12 @@ impl InitialLog {
 }
 
 impl InitialCluster {
-    /// The initial cluster in a store whose log has nothing else, so that a restarted node can
-    /// forward it. A longer log has had a leader: then a majority has the initial cluster, and the
-    /// leader sends the rest. A continued log starts with the initial cluster of an older cluster.
+    /// Rebuilds the initial cluster from a recovered log, so that a restarted node can forward it
+    /// to peers.
+    ///
+    /// Returns `None` unless the first membership is the log's only entry. A longer log has had a
+    /// leader, which replicates the log to the remaining nodes. Also, the first entry of a
+    /// continued log is the initial cluster of an older cluster.
     pub fn of_log(cluster: ClusterId, recovered: &Recovered) -> Option<InitialCluster> {
         let [first] = recovered.entries.as_slice() else {
             return None;
@@ -96,12 +106,14 @@ impl InitialCluster {
         (first.index == GENESIS && initial.is_consistent()).then_some(initial)
     }
 
-    /// Checks whether node `id` may accept this initial cluster. Sender and receiver both ask.
+    /// Checks whether node `id`, with this incarnation and these configured peers, may accept the
+    /// initial cluster. Both the sender and the receiver run this check.
     ///
-    /// A later incarnation of the named store may: the earlier one had promised nothing.
+    /// The node may accept even if it has restarted on the same store since its report, because it
+    /// had not voted or acknowledged anything before the restart.
     ///
     /// # Errors
-    /// Why it may not.
+    /// Returns the reason why the node must reject the initial cluster.
     pub fn check(
         &self,
         id: NodeId,
@@ -131,8 +143,8 @@ impl InitialCluster {
         Ok(())
     }
 
-    /// The position of the entry with the first membership. The term of a continued log is only
-    /// known exactly when it is written.
+    /// Returns the position of the log entry that holds the first membership. For a continued log,
+    /// the term is only a lower bound: the exact term is chosen when the entry is written.
     pub(super) fn first_position(&self) -> Position {
         let term = match self.log {
             InitialLog::Empty | InitialLog::Seed => Term(1),
@@ -144,7 +156,8 @@ impl InitialCluster {
         }
     }
 
-    /// Whether an initiator could have created and sent this.
+    /// Returns whether a correct node could have created this initial cluster and sent it to a
+    /// peer.
     fn is_consistent(&self) -> bool {
         let is_initial = |id| {
             let member = self.membership.members.get(&id);

@@ -1,147 +1,157 @@
-//! `tcpffee cluster form`: creating a cluster if that does not happen automatically, or if a
-//! cluster has lost its majority for ever.
+//! Implements `tcpffee cluster form`, which creates a cluster if that does not happen
+//! automatically, or if a cluster has lost its majority for ever.
 //!
 //! [`FormRequest::Plan`] reports what would happen and what may be lost; [`FormRequest::Form`]
-//! does it. Only one of several nodes accepts the command, so that it cannot create two clusters:
-//! the node with the newest log; without any log, the one with a table; without a table, the one
-//! with the lowest id of those that answer. If several nodes have a table, the operator
-//! chooses one by running the command there.
+//! creates the cluster. Only one of the connected nodes accepts the command, so that the command
+//! cannot create two clusters. That node is:
+//!
+//! 1. the node with the newest log;
+//! 2. if no node has a log, the node with a table from running standalone;
+//! 3. if no node has a table either, the node with the lowest id.
+//!
+//! If several nodes have a table, the operator chooses a table by running the command on its node.
 
 use std::fmt;
 
 use super::{Bootstrap, InitialLog, LocalState, LogInfo, StoreContent, list};
 use crate::ids::{ClusterId, NodeId, Position};
 
-/// An operator's request.
+/// An operator's request from `tcpffee cluster form`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum FormRequest {
-    /// Report what would happen.
+    /// Report what creating a cluster would do, without changing anything.
     Plan,
     /// Create the cluster, with this new random id.
     Form(ClusterId),
 }
 
-/// Carries out `tcpffee cluster form`: a [`Bootstrap`], or the handle of one in another thread.
+/// Carries out `tcpffee cluster form`. Implemented by [`Bootstrap`], and by handles that pass the
+/// request to a `Bootstrap` in another thread.
 pub trait FormCluster {
     /// Carries out the request if that is possible on this node.
     fn form_cluster(&mut self, request: FormRequest) -> FormResult;
 }
 
-/// The result of a request.
+/// The result of a [`FormRequest`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum FormResult {
-    /// This would be done.
+    /// This node could create the cluster as the plan describes. Nothing has been changed.
     Possible(FormPlan),
-    /// This is being done: the initial cluster is being written to disk.
+    /// This node has begun to create the cluster, and is writing the initial cluster to disk.
     Started(FormPlan),
-    /// Nothing is done; `start` of the plan has the reason.
+    /// This node cannot create the cluster. [`FormPlan::start`] holds the reason.
     Refused(FormPlan),
-    /// There was no answer in time, or the disk has failed. The request may still be carried out.
+    /// The request timed out or the disk has failed, as the text explains. The request may still be
+    /// carried out.
     NoAnswer(String),
 }
 
-/// What a request would do.
+/// A description of what `tcpffee cluster form` would do on one node.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct FormPlan {
-    /// The node that was asked.
+    /// The node that received the request.
     pub here: NodeId,
-    /// All configured nodes, including this one.
+    /// A summary of every configured node, including the node that received the request.
     pub nodes: Vec<NodeSummary>,
-    /// What the new cluster would start from, or why this node cannot create it.
+    /// The data that the new cluster would start from, or the reason why this node cannot create a
+    /// cluster.
     pub start: Result<StartFrom, CannotForm>,
-    /// What may be lost, or needs manual work. Empty if this node cannot create the cluster.
+    /// Data that may be lost, and nodes that need manual work. Empty if this node cannot create the
+    /// cluster.
     pub losses: Vec<Loss>,
 }
 
-/// What is known about a node.
+/// The state of one configured node, as shown in a [`FormPlan`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct NodeSummary {
-    /// The node.
+    /// The id of the described node.
     pub node: NodeId,
-    /// What its store contains; `None` without an answer.
+    /// The content of the node's store, or `None` if the node has sent no report.
     pub content: Option<StoreContent>,
-    /// The cluster that it belongs to, if it rejects connections for that reason.
+    /// The node's cluster, if the node rejects connections because it belongs to that cluster.
     pub other_cluster: Option<ClusterId>,
-    /// Whether it has the same list of peers as this node.
+    /// Whether the described node has the same list of peers as the node that made the plan.
     pub same_list: bool,
 }
 
-/// What a new cluster would start from.
+/// The data that a cluster created by `tcpffee cluster form` would start from.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum StartFrom {
-    /// An empty log.
+    /// The cluster would start with an empty log.
     Nothing {
-        /// This node and others that answer.
+        /// The first voters: this node, and each connected peer with an empty store and the same
+        /// peer list.
         voters: Vec<NodeId>,
     },
-    /// This node's table.
+    /// The cluster would start with this node's table from running standalone.
     Seed {
-        /// Its entries.
+        /// The number of entries in the standalone table.
         entries: u64,
     },
-    /// This node's log.
+    /// The cluster would continue this node's existing log.
     Log(LogInfo),
 }
 
 /// Why this node cannot create a cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum CannotForm {
-    /// A cluster is being created at the moment.
+    /// A cluster is already being created.
     InProgress,
-    /// The nodes' cluster works.
+    /// A cluster already exists and has a leader.
     HasLeader {
-        /// The cluster.
+        /// The id of the existing cluster.
         cluster: ClusterId,
-        /// Its leader.
+        /// The leader of the existing cluster.
         leader: NodeId,
     },
-    /// Another node has a log, or a newer one.
+    /// Another node has a newer log than this node, or has a log while this node has none.
     NewerLog {
-        /// That node.
+        /// The node with the newest log.
         node: NodeId,
-        /// Its log.
+        /// The cluster id and last entry of the newest log.
         log: LogInfo,
     },
-    /// Another node belongs to a cluster, and rejects connections.
+    /// Another node rejects connections because it already belongs to a cluster.
     InCluster {
-        /// That node.
+        /// The node that rejects connections.
         node: NodeId,
-        /// Its cluster.
+        /// The cluster that the rejecting node belongs to.
         cluster: ClusterId,
     },
-    /// Most nodes belong to another cluster than this one.
+    /// A majority of the configured nodes belongs to a different cluster than this node does.
     MajorityElsewhere {
-        /// Their cluster.
+        /// The cluster that the majority belongs to.
         cluster: ClusterId,
     },
-    /// Other nodes have a table from running standalone.
+    /// These other nodes have a table from running standalone, and this node has none.
     Seeds(Vec<NodeId>),
-    /// That node has the same data, and a lower id.
+    /// The node with this id must create the cluster, because it has the same data and a lower id.
     LowerId(NodeId),
     /// This node is not in its own list of peers.
     Unlisted,
 }
 
-/// What may be lost, or needs manual work.
+/// Data that `tcpffee cluster form` may lose, or a node that needs manual work afterwards.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Loss {
-    /// A node does not answer: its data is not used.
+    /// This peer has sent no report, so the new cluster cannot use the peer's data.
     Missing(NodeId),
-    /// The log of a node becomes invalid.
+    /// Another node's log becomes invalid, and must be moved away before that node can join.
     Log {
-        /// The node.
+        /// The node whose log becomes invalid.
         node: NodeId,
-        /// The cluster that it belongs to.
+        /// The cluster that the invalid log belongs to.
         cluster: ClusterId,
     },
-    /// The table of a node is not used.
+    /// The new cluster does not use another node's table from running standalone.
     Seed {
-        /// The node.
+        /// The node whose table is not used.
         node: NodeId,
-        /// Its entries.
+        /// The number of entries in the unused table.
         entries: u64,
     },
-    /// Changes that other nodes may have acknowledged after the end of this node's log.
+    /// This node's log ends at this position. Any later entries that other nodes have acknowledged
+    /// are lost.
     After(Position),
 }
 
@@ -166,7 +176,7 @@ impl FormCluster for Bootstrap {
 }
 
 impl Bootstrap {
-    /// What [`FormRequest::Form`] would do now.
+    /// Returns what [`FormRequest::Form`] would do now, without changing anything.
     pub fn plan(&self) -> FormPlan {
         let nodes = self.summaries();
         let start = self.start_from(&nodes);
@@ -182,7 +192,7 @@ impl Bootstrap {
         }
     }
 
-    /// All configured nodes and this one, in the order of their ids.
+    /// Returns a summary of this node and of each configured peer, sorted by node id.
     fn summaries(&self) -> Vec<NodeSummary> {
         let others = self.peers.iter().map(|(&node, peer)| NodeSummary {
             node,
@@ -320,7 +330,8 @@ fn leader_of(logs: impl Iterator<Item = LogInfo>) -> Option<(ClusterId, NodeId)>
     leaders.next()
 }
 
-/// The newest log; of equal ones, that of the lowest id.
+/// Returns the newest log and its node. On a tie the first log wins, which is that of the lowest
+/// node id if `logs` is sorted by id.
 fn newest(logs: impl Iterator<Item = (NodeId, LogInfo)>) -> Option<(NodeId, LogInfo)> {
     logs.reduce(|best, next| {
         match (next.1.last.term, next.1.last.index) > (best.1.last.term, best.1.last.index) {
@@ -331,7 +342,7 @@ fn newest(logs: impl Iterator<Item = (NodeId, LogInfo)>) -> Option<(NodeId, LogI
 }
 
 impl FormPlan {
-    /// The plan for humans: what each node has, what would happen, and what may be lost.
+    /// Formats the plan for an operator: each node's data, what would happen, and what may be lost.
     pub fn lines(&self) -> Vec<String> {
         let mut lines: Vec<String> = self.nodes.iter().map(|node| self.node_line(node)).collect();
         match &self.start {

@@ -13,72 +13,76 @@ use crate::codec::{
 use crate::ids::{ClusterId, Incarnation, NodeId, Position};
 use crate::membership::Statement;
 
-/// The longest message. An initial cluster of 64 nodes that each list 64 takes about 41 KiB.
+/// The maximum size of an encoded message. An initial cluster of 64 nodes that each list 64 peers
+/// takes about 41 KiB.
 pub const MAX_MESSAGE_BYTES: usize = 64 * 1024;
 
-/// The version of the encoding: the first byte.
+/// The version of the encoding, sent as the first byte of each message.
 const VERSION: u8 = 1;
 
 const NODE_INFO: u8 = 1;
 const INITIAL_CLUSTER: u8 = 2;
 
-/// A message to a peer.
+/// A message that nodes exchange in order to create a cluster.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum Message {
-    /// A report about the sender.
+    /// A report of the sender's configuration and store.
     NodeInfo {
-        /// The incarnation that it is for: others of the same node ignore it.
+        /// The receiver's incarnation (process run). Any other incarnation of the receiver ignores
+        /// the report.
         to: Incarnation,
-        /// The report.
+        /// The sender's configured peers and the content of its store.
         info: NodeInfo,
     },
-    /// An initial cluster that the sender has on disk.
+    /// An initial cluster that the sender has on disk, for the receiver to accept.
     InitialCluster(InitialCluster),
 }
 
-/// What a node reports about itself. Valid only for the incarnation that sent it.
+/// A node's report of its configuration and its store. A report is valid only until the sender
+/// restarts or disconnects.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct NodeInfo {
-    /// What its configuration states.
+    /// The peers in the sender's configuration, and the newest command version that it supports.
     pub statement: Statement,
-    /// What its store contains.
+    /// The content of the sender's store.
     pub content: StoreContent,
 }
 
-/// What a node's store contains.
+/// A summary of the content of a node's store, as reported to peers.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum StoreContent {
-    /// Nothing.
+    /// The node has neither a log nor a table from running standalone.
     Empty,
-    /// No log, but the node has a table from running standalone.
+    /// The node has no log, but has a table from running standalone.
     Seed {
-        /// Entries in that table.
+        /// The number of entries in the standalone table.
         entries: u64,
     },
-    /// An accepted initial cluster that is not on disk yet. The node accepts no other.
+    /// The node has accepted the initial cluster with this id, and is still writing it to disk. The
+    /// node accepts no other initial cluster.
     Joining(ClusterId),
-    /// A log.
+    /// The node has a log, so it belongs to a cluster.
     Log(LogInfo),
 }
 
-/// A log's cluster and last entry.
+/// A summary of a node's log: its cluster, its last entry, and the current leader.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct LogInfo {
-    /// The cluster that it belongs to.
+    /// The cluster that the log belongs to.
     pub cluster: ClusterId,
-    /// Its last entry.
+    /// The position of the log's last entry.
     pub last: Position,
-    /// The leader that the node follows or is.
+    /// The node's current leader, which may be the node itself.
     pub leader: Option<NodeId>,
 }
 
 impl StoreContent {
-    /// Whether the node can still accept an initial cluster.
+    /// Returns whether the node can still accept an initial cluster.
     pub fn is_free(self) -> bool {
         matches!(self, StoreContent::Empty | StoreContent::Seed { .. })
     }
 
-    /// The cluster that the node belongs to, or is joining.
+    /// Returns the cluster that the node belongs to or is joining.
     pub fn cluster(self) -> Option<ClusterId> {
         match self {
             StoreContent::Empty | StoreContent::Seed { .. } => None,
@@ -89,7 +93,8 @@ impl StoreContent {
 }
 
 impl Message {
-    /// Encodes the message. Only initial clusters with [`InitialLog::Empty`] are sent.
+    /// Encodes the message. An initial cluster in the message must have [`InitialLog::Empty`],
+    /// because the encoding omits the log.
     pub fn encode(&self) -> Bytes {
         let mut out = BytesMut::new();
         out.put_u8(VERSION);
@@ -111,10 +116,10 @@ impl Message {
         out.freeze()
     }
 
-    /// Decodes a message. Never panics, and allocates at most as much as the bytes could fill.
+    /// Decodes a message. Never panics, and allocates only in proportion to the length of `bytes`.
     ///
     /// # Errors
-    /// If the message is too long, of another version, or malformed.
+    /// Fails if the message is too long, has an unknown version, or is malformed.
     pub fn decode(mut bytes: Bytes) -> Result<Message, Malformed> {
         if bytes.len() > MAX_MESSAGE_BYTES {
             return Err(Malformed::TooLong(bytes.len() as u64));

@@ -1,53 +1,58 @@
-//! Creates a new cluster: a deterministic state machine without I/O.
+//! Creates a new cluster. This module is a deterministic state machine without I/O.
 //!
-//! Each node sends every peer a [`NodeInfo`]: the peers in its configuration, and what its store
-//! contains. When all configured peers are connected, have the same list, and none has a log, one
-//! of them is the *initiator*: the node that has a table from running standalone, or else the node
-//! with the lowest id. It creates an [`InitialCluster`] (an id and the first membership), writes it
-//! to disk, and sends it to the others. A node that has written it to disk may vote in that
-//! cluster, and forwards it. An initiator with a table is the only voter at first; as leader it
-//! sends the others what they need. In all other cases an operator has to decide (`manual`).
+//! Each node sends every peer a *report* ([`NodeInfo`]) with its configured peers and the content
+//! of its store. A node is *free* if it has neither a log nor an initial cluster. When all
+//! configured peers are connected, have the same peer list, and are free, one node becomes the
+//! *initiator*. That is the node with a table from running standalone, or else the node with the
+//! lowest id.
+//!
+//! The initiator creates an [`InitialCluster`] (a cluster id and the first membership), writes it
+//! to disk, and sends it to the other nodes. A node that has stored the initial cluster may vote in
+//! that cluster, and forwards the initial cluster. An initiator with a standalone table is the only
+//! voter at first; as leader it replicates the table to the other nodes. In all other cases an
+//! operator has to create the cluster (see `manual.rs`).
 //!
 //! # Why there are never two clusters
 //!
-//! An initial cluster becomes active when a majority of the voters that it names have stored it.
+//! An initial cluster becomes active when a majority of its voters have stored it.
 //!
-//! 1. *A store accepts one initial cluster, ever.* [`Bootstrap`] accepts one only while it has
-//!    neither an initial cluster nor a log, and writes it to disk before it votes or forwards it.
-//!    An initial cluster names the store of each voter, and a node with another store rejects it
+//! 1. *A store accepts only one initial cluster, ever.* [`Bootstrap`] accepts an initial cluster
+//!    only while the node is free, and writes it to disk before the node votes or forwards it. An
+//!    initial cluster names the store of each voter, and a node with a different store rejects it
 //!    ([`InitialCluster::check`]).
-//! 2. So two initial clusters with the same voters and stores cannot both have a majority: they
-//!    would share a store. This holds even if reports are outdated, and messages are lost,
-//!    repeated or reordered.
-//! 3. Two initial clusters can name different stores of a node only if it was wiped in between,
-//!    and different voters only if the lists were changed in between (or by 4). Then the reports
-//!    decide:
-//!    - From the moment when a node accepts an initial cluster, even before it is on disk, the
-//!      node never reports again that it is free. If it crashes before the write, nothing of that
-//!      cluster is left on it.
-//!    - A report is valid between the two incarnations that sent and received it, and is dropped
-//!      when the connection is lost.
-//!    - An initial cluster is accepted only from the current incarnation of its sender, and only
-//!      if it names exactly the peers that the receiver has in its list now.
+//! 2. So two initial clusters with the same voters and stores cannot both have a majority, because
+//!    the two majorities would share a store. This holds even if reports are outdated, and messages
+//!    are lost, repeated or reordered.
+//! 3. Two initial clusters can name different stores of a node only if the node was wiped in
+//!    between. They can name different voters only if the peer lists were changed in between (or in
+//!    case 4). In these cases, three rules prevent a second cluster:
+//!    - Once a node has accepted an initial cluster, even before writing it to disk, the node never
+//!      again reports that it is free. If the node crashes before the write, it keeps nothing of
+//!      that cluster.
+//!    - A report is valid only between the two incarnations (process runs) that sent and received
+//!      it, and is dropped when the connection is lost.
+//!    - A node accepts an initial cluster only from the sender's current incarnation, and only if
+//!      the members are exactly the receiver's currently configured peers.
 //!
-//!    So when a later initiator receives the report "free" from the current incarnation of a node,
-//!    and the node knew the initiator's current incarnation, then the node has nothing of an
-//!    earlier initial cluster. It will not accept that cluster later either: not from the earlier
-//!    initiator, whose incarnation is gone, and not for a list that it no longer has. Only a node
-//!    that has stored it could still send it, and that one would have reported so to the later
-//!    initiator.
+//!    Suppose that a later initiator receives the report "free" from a node's current
+//!    incarnation, addressed to the initiator's current incarnation. Then the node has no trace of
+//!    an earlier initial cluster. The node will not accept the earlier cluster later either: the
+//!    incarnation of the earlier initiator is gone, or the node no longer has that peer list. Only
+//!    a node that has stored the earlier cluster could still send it, and such a node would not
+//!    have reported "free" to the later initiator.
 //! 4. An initiator that is the only voter activates its cluster alone. It is the initiator because
-//!    of its table, which it has for its whole incarnation. No other node can initiate without a
-//!    report from it, and that report names the table.
+//!    of its standalone table, which it keeps for its whole incarnation. No other node can initiate
+//!    without a report from this initiator, and that report mentions the table.
 //!
-//! This does not cover what an operator does: a cluster formed by hand while nodes that do not
-//! answer still run (the plan warns of it), an old disk put back, lists changed back and forth, or
-//! several nodes wiped while a cluster is being created. (1) and (2) hold even then.
+//! The argument does not cover these actions of an operator: forming a cluster by hand while
+//! unreachable nodes still run (the plan warns of this), restoring an old disk, changing peer lists
+//! back and forth, or wiping several nodes while a cluster is being created. (1) and (2) hold even
+//! then.
 
-mod automatic; // who creates the cluster, and what prevents it
+mod automatic; // chooses the node that creates the cluster, or lists the obstacles
 mod initial_cluster; // the id, members and log that a cluster starts with
-mod manual; // `tcpffee cluster form`
-mod message; // what nodes report to each other, as bytes
+mod manual; // creates a cluster on an operator's command: `tcpffee cluster form`
+mod message; // the messages between nodes, and their encoding
 #[cfg(test)]
 mod tests;
 
@@ -63,86 +68,91 @@ pub use manual::{
 };
 pub use message::{LogInfo, MAX_MESSAGE_BYTES, Message, NodeInfo, StoreContent};
 
-/// Unchanged reports are repeated to a peer at this interval, in milliseconds; so is an initial
-/// cluster that the peer still lacks.
+/// Interval in milliseconds at which a node repeats its [`NodeInfo`] to a peer. An initial cluster
+/// that the peer still lacks is repeated at the same interval.
 pub const REPEAT_MS: u64 = 500;
 
-/// What a node starts with.
+/// The arguments of [`Bootstrap::new`]: this node's identity, configuration and stored state.
 #[derive(Clone, Debug)]
 pub struct Start {
-    /// The node.
+    /// The id of this node.
     pub id: NodeId,
-    /// Its incarnation.
+    /// The current incarnation (process run) of this node.
     pub incarnation: Incarnation,
-    /// What its configuration states.
+    /// The peers in this node's configuration, and the newest command version that it supports.
     pub statement: Statement,
-    /// What its store contains; not [`LocalState::Accepted`].
+    /// The content of this node's store at the start. It must not be [`LocalState::Accepted`].
     pub state: LocalState,
-    /// The id of the cluster that this incarnation may create, drawn at random.
+    /// A random id for the cluster, used if this node turns out to be the one that creates it.
     pub new_cluster: ClusterId,
 }
 
-/// What this node has.
+/// The content of this node's store, as far as it matters for creating a cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum LocalState {
-    /// Neither a log nor an initial cluster.
+    /// The node has neither a log nor an initial cluster.
     Empty {
-        /// Entries of its table from running standalone, if there is one.
+        /// The number of entries in the node's table from running standalone, or `None` if there is
+        /// no such table.
         seed: Option<u64>,
     },
-    /// It has accepted an initial cluster, which is being written to disk.
+    /// The node has accepted this initial cluster, and is writing it to disk.
     Accepted(InitialCluster),
-    /// It has a log.
+    /// The node has a log, so it belongs to a cluster.
     Member {
-        /// Its cluster and last entry.
+        /// The log's cluster id, last entry and current leader.
         log: LogInfo,
-        /// What the log started with, until there has been a leader.
+        /// The initial cluster that the log started with, kept to send to peers that lack it. It
+        /// becomes `None` once the cluster has had a leader.
         initial: Option<InitialCluster>,
     },
 }
 
-/// What the owner of a [`Bootstrap`] has to do, in this order.
+/// An action that the owner of a [`Bootstrap`] must perform. Perform the actions in the order in
+/// which they are returned.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Effect {
-    /// Send this message. It may get lost.
+    /// Send a message to a peer. Delivery need not be reliable.
     Send {
-        /// The receiver.
+        /// The peer to send the message to.
         to: NodeId,
-        /// The message.
+        /// The message to send.
         message: Message,
     },
-    /// Write the initial cluster to disk: first its id into the store's identity, then the log
-    /// ([`InitialLog`]). Then call [`Bootstrap::persisted`]. A store with a cluster id but without
-    /// a log counts as empty. For [`InitialLog::Continued`], stop the running core before.
+    /// Write the initial cluster to disk, then call [`Bootstrap::persisted`].
+    ///
+    /// First write the cluster id into the store's identity, then write the log ([`InitialLog`]). A
+    /// store with a cluster id but no log is treated as empty. For [`InitialLog::Continued`], stop
+    /// the running Raft core before writing.
     Persist(InitialCluster),
-    /// A peer has sent an initial cluster that this node rejects. Log it.
+    /// Log that this node has rejected an initial cluster sent by a peer.
     Rejected {
-        /// The peer.
+        /// The peer that sent the initial cluster.
         from: NodeId,
-        /// The cluster's id.
+        /// The id of the rejected cluster.
         cluster: ClusterId,
-        /// Why.
+        /// Why this node rejected the initial cluster.
         reason: RejectReason,
     },
 }
 
-/// What is known about a peer.
+/// The connection state and the latest report of one configured peer.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 struct Peer {
-    /// Its incarnation, while it is connected.
+    /// The peer's incarnation (process run), or `None` while the peer is not connected.
     incarnation: Option<Incarnation>,
-    /// What that incarnation has reported.
+    /// The latest report from the peer's current incarnation.
     info: Option<NodeInfo>,
-    /// The cluster that it belongs to, if it rejects the connection for that reason.
+    /// The peer's cluster, if the peer rejected the handshake because it belongs to that cluster.
     other_cluster: Option<ClusterId>,
-    /// When it was last sent anything.
+    /// When this node last sent the peer a message.
     sent_at: Option<NodeTime>,
 }
 
-/// One node's part in creating a cluster.
+/// The state machine with which one node takes part in creating a cluster.
 ///
-/// It stays in use afterwards: it sends the initial cluster to peers that lack it, and answers
-/// `tcpffee cluster form` from what peers have reported.
+/// It stays in use after the cluster exists: it sends the initial cluster to peers that lack it,
+/// and handles `tcpffee cluster form` using the peers' reports.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Bootstrap {
     id: NodeId,
@@ -157,7 +167,8 @@ pub struct Bootstrap {
 }
 
 impl Bootstrap {
-    /// Starts. There may be effects at once: a node without other peers needs nobody.
+    /// Creates the state machine. Call [`Bootstrap::effects`] right away, because a node without
+    /// other peers creates its cluster immediately.
     pub fn new(start: Start, now: NodeTime) -> Bootstrap {
         let mut bootstrap = Bootstrap {
             id: start.id,
@@ -174,24 +185,24 @@ impl Bootstrap {
         bootstrap
     }
 
-    /// Takes the effects since the last call.
+    /// Returns and clears the effects that have accumulated since the last call.
     pub fn effects(&mut self) -> Vec<Effect> {
         std::mem::take(&mut self.effects)
     }
 
-    /// Sets the time, and repeats messages that may have been lost.
+    /// Sets the current time, and resends messages that may have been lost.
     pub fn tick(&mut self, now: NodeTime) {
         self.now = now;
         let peers: Vec<NodeId> = self.peers.keys().copied().collect();
         for peer in peers {
-            if self.may_repeat(peer) && self.has_news_for(peer) {
+            if self.may_repeat(peer) && self.needs_periodic_report(peer) {
                 self.send_to(peer);
             }
         }
     }
 
-    /// A peer is connected, in this incarnation. Call it for each handshake, before passing on
-    /// messages of that connection.
+    /// Records that a peer has connected with this incarnation, and sends it this node's report.
+    /// Call this after each handshake, before passing on messages from that connection.
     pub fn peer_up(&mut self, id: NodeId, incarnation: Incarnation) {
         let Some(peer) = self.peers.get_mut(&id) else {
             return;
@@ -206,14 +217,14 @@ impl Bootstrap {
         self.send_to(id);
     }
 
-    /// A peer is no longer connected: its report is dropped.
+    /// Records that a peer has disconnected, and drops the peer's report.
     pub fn peer_down(&mut self, id: NodeId) {
         if let Some(peer) = self.peers.get_mut(&id) {
             *peer = Peer::default();
         }
     }
 
-    /// A peer has rejected the handshake because it belongs to this cluster.
+    /// Records that a peer has rejected the handshake because the peer belongs to `cluster`.
     pub fn peer_in_cluster(&mut self, id: NodeId, cluster: ClusterId) {
         if let Some(peer) = self.peers.get_mut(&id) {
             *peer = Peer {
@@ -223,7 +234,8 @@ impl Bootstrap {
         }
     }
 
-    /// A message has arrived; `incarnation` is that of its connection.
+    /// Handles a message from a peer. `incarnation` is the sender's incarnation from the handshake
+    /// of the connection; messages from any other than its current incarnation are ignored.
     pub fn receive(&mut self, from: NodeId, incarnation: Incarnation, message: Message) {
         let Some(peer) = self.peers.get_mut(&from) else {
             return;
@@ -232,7 +244,8 @@ impl Bootstrap {
             return;
         }
         match message {
-            // Meant for an earlier incarnation of this node, which may have known more or less.
+            // Ignore a report addressed to an earlier incarnation (process run) of this node,
+            // because that incarnation may have had a different state.
             Message::NodeInfo { to, .. } if to != self.incarnation => {}
             Message::NodeInfo { info, .. } => {
                 peer.info = Some(info);
@@ -243,7 +256,8 @@ impl Bootstrap {
         }
     }
 
-    /// A reload has changed what the configuration states.
+    /// Applies this node's peer list and command version after a reload, and reports a change to
+    /// all peers.
     pub fn set_statement(&mut self, statement: Statement) {
         if self.statement == statement {
             return;
@@ -254,7 +268,8 @@ impl Bootstrap {
         self.initiate_if_due();
     }
 
-    /// The initial cluster of [`Effect::Persist`] is on disk, and the core can run on it.
+    /// Records that the initial cluster of [`Effect::Persist`] is on disk, so that the Raft core
+    /// can run on it.
     pub fn persisted(&mut self, cluster: ClusterId) {
         if let LocalState::Accepted(initial) = &self.state
             && initial.cluster == cluster
@@ -271,16 +286,20 @@ impl Bootstrap {
         }
     }
 
-    /// Updates what is known about the local log. Call it as soon as an empty node accepts its
-    /// first entries or a snapshot from a leader (before they are on disk: from then on it is no
-    /// longer free), when the leader changes, and every [`REPEAT_MS`] without a leader.
+    /// Records the current cluster, last entry and leader of the local log. Call this:
+    ///
+    /// - as soon as an empty node accepts its first entries or a snapshot from a leader, even
+    ///   before they are on disk, because the node must no longer report an empty store;
+    /// - when the leader changes;
+    /// - every [`REPEAT_MS`] while there is no leader.
     pub fn update_log(&mut self, log: LogInfo) {
         let has_changed = match &mut self.state {
             LocalState::Member {
                 log: known,
                 initial,
             } => {
-                // With a leader, a majority has the initial cluster, and the leader does the rest.
+                // Stop forwarding the initial cluster once there is a leader: a majority has stored
+                // it, and the leader replicates it to the remaining nodes.
                 if known.cluster != log.cluster || log.leader.is_some() {
                     *initial = None;
                 }
@@ -292,7 +311,8 @@ impl Bootstrap {
                 self.state = LocalState::Member { log, initial: None };
                 true
             }
-            // The log is about to be replaced or continued.
+            // Ignore the old log, because the accepted initial cluster is about to replace or
+            // continue it.
             LocalState::Accepted(_) => false,
         };
         if has_changed {
@@ -300,8 +320,9 @@ impl Bootstrap {
         }
     }
 
-    /// Whether the core may receive messages from members of this cluster. A node that has
-    /// accepted an initial cluster must not be added to another cluster meanwhile.
+    /// Returns whether the Raft core may receive messages from members of `cluster`. While this
+    /// node is writing an initial cluster to disk, the result is `false`, so that no other cluster
+    /// adds the node meanwhile.
     pub fn may_join(&self, cluster: ClusterId) -> bool {
         match self.content() {
             StoreContent::Empty | StoreContent::Seed { .. } => true,
@@ -310,7 +331,7 @@ impl Bootstrap {
         }
     }
 
-    /// How far bootstrap has come.
+    /// Returns this node's progress in creating or joining a cluster.
     pub fn state(&self) -> BootstrapState {
         match &self.state {
             LocalState::Empty { .. } => match self.initiator() {
@@ -325,7 +346,7 @@ impl Bootstrap {
         }
     }
 
-    /// What is reported to peers about the store.
+    /// Returns the summary of this node's store that is reported to peers.
     fn content(&self) -> StoreContent {
         match &self.state {
             LocalState::Empty { seed: None } => StoreContent::Empty,
@@ -347,11 +368,12 @@ impl Bootstrap {
         }
     }
 
-    /// A peer's initial cluster has arrived.
+    /// Accepts or rejects an initial cluster that a peer has sent.
     fn receive_initial(&mut self, from: NodeId, initial: InitialCluster) {
         let cluster = initial.cluster;
         let checked = match self.content().cluster() {
-            // This node has it already, and perhaps more from its leader.
+            // Ignore the message: this node already belongs to that cluster, and may have later
+            // entries from the leader.
             Some(own) if own == cluster => return,
             Some(own) => Err(RejectReason::OtherCluster(own)),
             None => initial.check(self.id, &self.incarnation, &self.statement.peers),
@@ -366,7 +388,8 @@ impl Bootstrap {
         }
     }
 
-    /// Accepts an initial cluster. All later reports include it.
+    /// Accepts an initial cluster, and has it written to disk. From now on, this node's reports
+    /// name that cluster.
     fn accept(&mut self, initial: InitialCluster) {
         self.effects.push(Effect::Persist(initial.clone()));
         self.state = LocalState::Accepted(initial);
@@ -380,7 +403,8 @@ impl Bootstrap {
         }
     }
 
-    /// Sends this node's report, and the initial cluster if the peer lacks it.
+    /// Sends a connected peer this node's report, and also the initial cluster if the peer lacks
+    /// it.
     fn send_to(&mut self, id: NodeId) {
         let info = NodeInfo {
             statement: self.statement.clone(),
@@ -402,7 +426,8 @@ impl Bootstrap {
         }
     }
 
-    /// The initial cluster, if it is on disk here and the peer lacks it and would accept it.
+    /// Returns the initial cluster to send to a peer. Returns `None` unless this node has it on
+    /// disk, and the peer lacks it and would accept it.
     fn initial_cluster_for(&self, id: NodeId) -> Option<&InitialCluster> {
         let LocalState::Member {
             initial: Some(initial),
@@ -420,7 +445,9 @@ impl Bootstrap {
         (info.content.is_free() && is_accepted()).then_some(initial)
     }
 
-    /// Answers a report. Nodes with a leader do not send reports by themselves.
+    /// Replies to a peer's report if the peer lacks the initial cluster, or if this node has a
+    /// leader. A node with a leader must reply, because it sends no periodic reports to peers with
+    /// a log.
     fn answer(&mut self, peer: NodeId) {
         if self.initial_cluster_for(peer).is_some() || (self.has_leader() && self.may_repeat(peer))
         {
@@ -433,8 +460,9 @@ impl Bootstrap {
         sent_at.is_none_or(|sent_at| self.now.since(sent_at) >= REPEAT_MS)
     }
 
-    /// Whether a report is to be repeated. Two nodes with logs need none while there is a leader.
-    fn has_news_for(&self, peer: NodeId) -> bool {
+    /// Returns whether this node should keep repeating its report to `peer`. Repeats stop while
+    /// this node has a leader and the peer has a log.
+    fn needs_periodic_report(&self, peer: NodeId) -> bool {
         let info = self.peers.get(&peer).and_then(|peer| peer.info.as_ref());
         let peer_has_log = info.is_some_and(|info| matches!(info.content, StoreContent::Log(_)));
         !self.has_leader() || !peer_has_log
@@ -447,7 +475,7 @@ impl Bootstrap {
         }
     }
 
-    /// Voters of the initial cluster that are not known to have stored it.
+    /// Returns the voters of the initial cluster that have not been seen to accept it yet.
     fn lacking(&self, initial: Option<&InitialCluster>) -> Vec<NodeId> {
         let Some(initial) = initial else {
             return Vec::new();
@@ -461,14 +489,14 @@ impl Bootstrap {
 }
 
 impl Peer {
-    /// The cluster that the peer belongs to, if known.
+    /// Returns the cluster that the peer belongs to, according to its handshake or its report.
     fn cluster(&self) -> Option<ClusterId> {
         let info = self.info.as_ref();
         self.other_cluster
             .or_else(|| info.and_then(|info| info.content.cluster()))
     }
 
-    /// The leader that the peer reports.
+    /// Returns the leader named in the peer's latest report.
     fn leader(&self) -> Option<NodeId> {
         match self.info.as_ref()?.content {
             StoreContent::Log(log) => log.leader,
@@ -477,7 +505,7 @@ impl Peer {
     }
 }
 
-/// Nodes in a list for humans.
+/// Formats node ids as a comma-separated list for messages.
 fn list(nodes: &[NodeId]) -> String {
     let names: Vec<String> = nodes.iter().map(ToString::to_string).collect();
     names.join(", ")

@@ -1,4 +1,4 @@
-//! When a cluster is created automatically, and when not.
+//! Tests of the conditions under which nodes create a cluster automatically.
 
 use super::*;
 
@@ -10,7 +10,8 @@ fn text(node: &Bootstrap) -> String {
     node.state().to_string()
 }
 
-/// The initial cluster that the lowest of these empty nodes creates.
+/// Connects empty nodes with these ids, and returns the initial cluster that the node with the
+/// lowest id creates.
 fn new_initial_cluster(peers: &[u64]) -> InitialCluster {
     let mut nodes: Vec<Bootstrap> = peers.iter().map(|&id| empty(id, peers)).collect();
     let effects = connect_all(&mut nodes);
@@ -105,7 +106,8 @@ fn a_peer_with_a_log_prevents_a_new_cluster() {
     assert!(nodes[0].state().needs_operator());
     let part = format!("peer {} already belongs to cluster {}", n(3), ClusterId(7));
     assert!(text(&nodes[0]).contains(&part), "{}", text(&nodes[0]));
-    // With a leader, it is only a matter of time.
+    // Once the peer's cluster has a leader, no operator is needed, because the leader will add this
+    // node.
     let with_leader = LogInfo {
         leader: Some(n(3)),
         ..log(7, 12, 3)
@@ -254,7 +256,8 @@ fn an_initial_cluster_is_sent_only_once_it_is_on_disk() {
     };
     assert!(matches!(before[0], Effect::Persist(_)));
     assert!(!before.iter().any(is_initial));
-    // It no longer reports that it is free.
+    // Even before the write has finished, the initiator reports `Joining` instead of an empty
+    // store.
     let Effect::Send {
         message: Message::NodeInfo { info, .. },
         ..
@@ -276,7 +279,7 @@ fn a_lost_initial_cluster_is_sent_again_even_after_a_restart() {
         log: log(initial.cluster.0, 1, 1),
         initial: Some(initial.clone()),
     };
-    // Any node that has stored it sends it, not only the initiator.
+    // Node 2 did not create the initial cluster, but must forward it too, because it has stored it.
     let restarted = Start {
         incarnation: Incarnation {
             start: 2,
@@ -288,7 +291,8 @@ fn a_lost_initial_cluster_is_sent_again_even_after_a_restart() {
     let mut nodes = [Bootstrap::new(restarted, NodeTime(0)), empty(3, &[1, 2, 3])];
     connect_all(&mut nodes);
     assert_eq!(cluster_of(&nodes[1]), Some(initial.cluster));
-    // These effects get lost.
+    // Drop the first messages to a fresh node 3. Node 2 must send the initial cluster again after
+    // `REPEAT_MS`.
     let mut late = empty(3, &[1, 2, 3]);
     nodes[0].peer_down(n(3));
     nodes[0].peer_up(n(3), incarnation(3));
@@ -306,7 +310,8 @@ fn a_lost_initial_cluster_is_sent_again_even_after_a_restart() {
     assert_eq!(cluster_of(&late), Some(initial.cluster));
 }
 
-/// A report from an empty node with peers 1 to 3, for the second incarnation of node `to`.
+/// Returns a report from an empty node whose peers are 1 to 3, addressed to the second incarnation
+/// of node `to`.
 fn free_report(to: u64, boot: u64) -> Message {
     Message::NodeInfo {
         to: Incarnation {
@@ -465,7 +470,8 @@ fn the_initial_cluster_is_recovered_from_a_log_that_has_nothing_else() {
     );
     recovered.entries[0].index = Index(5);
     assert_eq!(InitialCluster::of_log(initial.cluster, &recovered), None);
-    // A longer log may be continued from another cluster.
+    // A log with a second entry yields no initial cluster, because its first entry may belong to an
+    // older cluster.
     recovered.entries[0].index = GENESIS;
     let next = Entry {
         index: Index(2),

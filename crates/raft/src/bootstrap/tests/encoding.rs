@@ -1,4 +1,4 @@
-//! Messages are encoded and decoded.
+//! Tests of encoding and decoding the bootstrap messages.
 
 use std::sync::Arc;
 

@@ -1,10 +1,11 @@
-//! `tcpffee cluster form` in one Raft group.
+//! Tests of `tcpffee cluster form` in a single Raft group.
 
 use super::*;
 
 const NEW: ClusterId = ClusterId(0xface);
 
-/// Runs the command, which must succeed.
+/// Runs `tcpffee cluster form` on `node` and returns the plan. Panics unless the node begins to
+/// create the cluster.
 fn form(node: &mut Bootstrap) -> FormPlan {
     match node.form_cluster(FormRequest::Form(NEW)) {
         FormResult::Started(plan) => plan,
@@ -35,7 +36,7 @@ fn a_missing_peer_is_left_out_and_joins_later_as_a_learner() {
     let missing = &initial.membership.members[&n(1)];
     assert_eq!(missing.role, Role::Learner { promote: true });
     assert_eq!(missing.incarnation, None);
-    // When it comes back, it creates no cluster.
+    // When the missing node 1 starts later, it must not create a second cluster.
     let mut all = nodes.to_vec();
     all.push(empty(1, &[1, 2, 3]));
     connect_all(&mut all);
@@ -83,7 +84,7 @@ fn the_operator_chooses_between_two_tables_by_running_the_command_there() {
     assert_eq!(plan.losses, [lost]);
     deliver_all(&mut nodes);
     assert_eq!(cluster_of(&nodes[1]), Some(NEW));
-    // The command is no longer possible on the other node.
+    // Node 3 now refuses the command, because node 2 has a log.
     assert!(matches!(
         nodes[2].plan().start,
         Err(CannotForm::NewerLog { .. })
@@ -122,7 +123,8 @@ fn a_survivor_with_the_newest_log_starts_a_new_cluster_with_all_of_it() {
     assert_eq!(initial.membership.voters().collect::<Vec<_>>(), [n(2)]);
     let recorded = initial.membership.members[&n(2)].incarnation.unwrap();
     assert_eq!(recorded.recorded_at, Index(101));
-    // The store with the old log cannot join; the empty one can.
+    // The membership records no store for node 1, which cannot join with its old log. It does
+    // record the empty store of node 3.
     assert_eq!(initial.membership.members[&n(1)].incarnation, None);
     assert!(initial.membership.members[&n(3)].incarnation.is_some());
     assert_eq!(cluster_of(&nodes[1]), Some(NEW));

@@ -12,7 +12,7 @@ use super::*;
 use crate::ids::{Index, Position, StoreId, Term};
 use crate::membership::Role;
 
-/// Node `number`.
+/// Returns the node id with this number.
 fn n(number: u64) -> NodeId {
     NodeId(number)
 }
@@ -24,7 +24,7 @@ fn list(numbers: &[u64]) -> Statement {
     }
 }
 
-/// The first incarnation of node `number`, with its first store.
+/// Returns the incarnation of node `number` at the first start of its first store.
 fn incarnation(number: u64) -> Incarnation {
     Incarnation {
         store: StoreId(u128::from(number) * 100),
@@ -71,7 +71,8 @@ fn member(number: u64, peers: &[u64], log: LogInfo) -> Bootstrap {
     Bootstrap::new(start(number, peers, state), NodeTime(0))
 }
 
-/// Connects all nodes with each other, and delivers their messages until there are no more.
+/// Connects all nodes with each other, and delivers their messages until none are left. Returns all
+/// effects other than `Send`.
 fn connect_all(nodes: &mut [Bootstrap]) -> Vec<Effect> {
     for at in 0..nodes.len() {
         for other in 0..nodes.len() {
@@ -84,8 +85,8 @@ fn connect_all(nodes: &mut [Bootstrap]) -> Vec<Effect> {
     deliver_all(nodes)
 }
 
-/// Delivers messages until there are no more, and stores initial clusters at once. Returns all
-/// other effects.
+/// Delivers messages until none are left, and confirms each `Persist` at once. Returns all effects
+/// other than `Send`.
 fn deliver_all(nodes: &mut [Bootstrap]) -> Vec<Effect> {
     let mut others = Vec::new();
     loop {

@@ -1,6 +1,8 @@
-//! Random orders of starts, crashes before and after an initial cluster is on disk, lost and
-//! delayed messages, and wiped disks. A seed that fails is printed. `BOOTSTRAP_SEED=n` runs only
-//! that seed, `BOOTSTRAP_SEEDS=n` runs that many.
+//! Simulates bootstrap with random sequences of starts, crashes before and after an initial cluster
+//! is on disk, lost and delayed messages, and wiped disks.
+//!
+//! A failing seed is printed. `BOOTSTRAP_SEED=n` runs only seed `n`, and `BOOTSTRAP_SEEDS=n` runs
+//! `n` seeds.
 
 use std::cell::Cell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -8,10 +10,11 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use super::world::World;
 use super::*;
 
-/// Seeds for each test.
+/// The number of random seeds that each test runs by default.
 const SEEDS: u64 = 1_000;
 
-/// Runs a test with all seeds. Prints the seed that fails, and its steps.
+/// For each random seed, builds a world with `new` and tests it with `run`. On a panic, prints the
+/// seed and the simulation's steps.
 fn for_every_seed(run: impl Fn(&mut World), new: impl Fn(u64) -> World) {
     let given = |name| std::env::var(name).ok().and_then(|text| text.parse().ok());
     let seeds = match (given("BOOTSTRAP_SEED"), given("BOOTSTRAP_SEEDS")) {
@@ -69,7 +72,8 @@ fn with_one_wiped_disk_one_cluster_gets_a_majority_and_no_node_has_another() {
         wiped_clusters.set(wiped_clusters.get() + world.wiped_clusters);
         let active = world.majorities();
         let clusters = stored_clusters(world);
-        // One of two nodes is no majority: if the other lost its disk, an operator is needed.
+        // Require an active cluster unless one of only two nodes was wiped. The remaining node may
+        // then have no majority, so an operator is needed.
         if world.nodes.len() > 2 || world.wipes == 0 {
             assert_eq!(active.len(), 1, "{clusters:?}");
         }

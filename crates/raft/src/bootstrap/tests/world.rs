@@ -1,15 +1,16 @@
-//! Simulated nodes with disks and a network, driven by one seed.
+//! Simulated nodes with disks and a network, driven by one random seed.
 //!
-//! The network promises as little as the transport: connections are made and lost at any moment,
-//! each end notices that at another time, and messages are delayed and dropped. A node is rejected
-//! while another incarnation of it still counts as connected.
+//! The network guarantees no more than the real transport does. Connections are made and lost at
+//! any moment, the two ends notice that at different times, and messages are delayed and dropped. A
+//! node's connection is rejected while an earlier incarnation of that node still appears to be
+//! connected.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::*;
 use tcpffee_test_support::random::Random;
 
-/// What survives a crash.
+/// A simulated node's disk: the state that survives a crash.
 #[derive(Clone)]
 pub struct Disk {
     pub store: StoreId,
@@ -22,12 +23,12 @@ pub struct Node {
     pub disk: Disk,
     pub peers: Vec<u64>,
     pub bootstrap: Option<Bootstrap>,
-    /// An initial cluster that is being written to disk.
+    /// The initial cluster that the node is currently writing to disk.
     pending: Option<InitialCluster>,
     now: u64,
 }
 
-/// A connection from one node to another. Its messages go in that direction only.
+/// A simulated connection that carries messages from one node to another, in that direction only.
 struct Link {
     from_incarnation: Incarnation,
     to_incarnation: Incarnation,
@@ -38,7 +39,7 @@ struct Link {
 
 #[derive(Clone, Copy, PartialEq, Debug)]
 enum End {
-    /// It has not received the hello of the other end.
+    /// This end of the connection has not yet received the other end's hello message.
     Handshake,
     Open,
     Closed,
@@ -49,9 +50,10 @@ pub struct World {
     pub nodes: BTreeMap<NodeId, Node>,
     links: BTreeMap<(NodeId, NodeId), Link>,
     pub wipes: usize,
-    /// Initial clusters that were lost with a disk.
+    /// The number of wiped disks that held an initial cluster.
     pub wiped_clusters: usize,
-    /// Clusters of more than one voter that ever had a majority.
+    /// The clusters that have ever had a majority. Clusters that started from a standalone table
+    /// are left out, because they have only one voter.
     pub ever_active: BTreeSet<ClusterId>,
     pub steps: Vec<String>,
 }
@@ -99,7 +101,8 @@ impl World {
         self.links.keys().nth(at).copied()
     }
 
-    /// One random event. At most `wipes` disks are wiped in total.
+    /// Simulates one random event, and checks the invariants. `wipes` limits the total number of
+    /// wiped disks in this world.
     pub fn step(&mut self, wipes: usize) {
         match self.random.below(100) {
             0..4 => {
@@ -185,7 +188,7 @@ impl World {
         if node.bootstrap.take().is_none() {
             return;
         }
-        // A write in progress may or may not have finished.
+        // Decide at random whether a write that was in progress reached the disk before the crash.
         if let Some(initial) = node.pending.take()
             && self.random.below(2) == 0
         {
@@ -267,7 +270,8 @@ impl World {
         self.links.insert((from, to), link);
     }
 
-    /// Whether `peer` still counts as connected at `at`, in another incarnation than this.
+    /// Returns whether node `at` still has an open connection with an incarnation of `peer` other
+    /// than `incarnation`.
     fn has_other_incarnation(&self, at: NodeId, peer: NodeId, incarnation: Incarnation) -> bool {
         let outgoing = self.links.get(&(at, peer));
         let incoming = self.links.get(&(peer, at));
@@ -276,7 +280,8 @@ impl World {
                 .is_some_and(|link| link.to == End::Open && link.from_incarnation != incarnation)
     }
 
-    /// The next step of a handshake: first the receiving end completes it, then the dialling one.
+    /// Performs the next step of a connection's handshake. The accepting end completes the
+    /// handshake first, and then the dialling end.
     fn shake_hands(&mut self, (from, to): (NodeId, NodeId)) {
         let link = &self.links[&(from, to)];
         let (at, peer, incarnation) = match (link.from, link.to) {
@@ -302,7 +307,8 @@ impl World {
         self.nodes.get_mut(&id).unwrap().bootstrap.as_mut().unwrap()
     }
 
-    /// One end notices that the connection is lost.
+    /// Closes one end of a connection: the dialling end if `at_from` is true, and otherwise the
+    /// accepting end.
     fn close(&mut self, (from, to): (NodeId, NodeId), at_from: bool) {
         let Some(link) = self.links.get_mut(&(from, to)) else {
             return;
@@ -371,7 +377,8 @@ impl World {
         }
     }
 
-    /// Initial clusters that a majority of their voters have now, in the stores that were named.
+    /// Returns the initial clusters that a majority of their voters currently have on disk. A voter
+    /// is counted only if it still has the store that the cluster names.
     pub fn majorities(&self) -> BTreeSet<ClusterId> {
         let initials = self
             .nodes
@@ -401,7 +408,8 @@ impl World {
     fn check(&mut self) {
         let active = self.majorities();
         assert!(active.len() <= 1, "two active clusters: {active:?}");
-        // Wiping the only voter ends a cluster; wiping one of several must not.
+        // Leave out clusters with a single voter, because wiping that voter legitimately ends the
+        // cluster. Wiping one of several voters must not allow a second cluster.
         let has_one_voter = |cluster: &ClusterId| {
             let disks = self.nodes.values().map(|node| &node.disk);
             let mut initials = disks.filter_map(|disk| disk.initial.as_ref());
@@ -418,7 +426,8 @@ impl World {
         }
     }
 
-    /// Lets all nodes run and connect, without further faults.
+    /// Starts and connects all nodes, and runs them for a while without crashes, wipes or lost
+    /// connections.
     pub fn heal(&mut self) {
         for _ in 0..40 {
             let ids: Vec<NodeId> = self.nodes.keys().copied().collect();
