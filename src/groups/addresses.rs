@@ -1,12 +1,12 @@
-//! Which address of a host name the connections of a group go to.
+//! Chooses which address of a host name a group's connections go to.
 //!
-//! The addresses may belong to several servers, and one session of a client may use several ports
-//! (FTP, licence daemons). So all ports of a group use the same address of a name, and a client
-//! with an open connection at one address gets its next connection there too.
+//! The addresses may belong to different servers, and one client session may use several ports
+//! (FTP, licence daemons). So all ports of a group use the same address of a name. Also, a client
+//! with an open connection to one address gets its next connection to that address too.
 //!
-//! The addresses stand in a line, and the first one is in use. New addresses and those that fail go to
-//! the end. So the address in use changes only if it fails, or if the name loses it. In a
-//! cluster, `cluster::addresses` makes all nodes use the same one.
+//! The addresses form an ordered list, and the first address is in use. New and failed addresses go
+//! to the end of the list. So the address in use changes only if it fails, or if the name no longer
+//! resolves to it. In a cluster, `cluster::addresses` makes all nodes use the same address.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -17,23 +17,27 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use arc_swap::ArcSwap;
 use foldhash::quality::RandomState;
 
-/// Shards with a lock each, so that workers seldom wait for each other.
+/// The number of separately locked parts of the map of connected clients. Sharding keeps workers
+/// from waiting for each other.
 const SHARDS: usize = 16;
 
-/// How one group uses the addresses of one host name.
+/// The addresses of one host name within one group: the order in which they are tried, and the
+/// address that each connected client uses.
 #[derive(Debug)]
 pub struct NameAddresses {
     /// The addresses, in the order in which they are tried.
     order: ArcSwap<Vec<IpAddr>>,
-    /// Connected clients.
+    /// The server address that each connected client uses, keyed by the client's IP address.
     clients: [Mutex<HashMap<IpAddr, InUse, RandomState>>; SHARDS],
     hasher: RandomState,
 }
 
-/// The address that a client uses.
+/// The server address to which one client has open connections, and the number of these
+/// connections.
 #[derive(Debug)]
 struct InUse {
-    /// With the port of the first connection, usually the control connection of its session.
+    /// The server address, with the port of the client's first connection. That is usually the
+    /// control connection of the client's session.
     address: SocketAddr,
     connections: u32,
 }
@@ -49,7 +53,8 @@ impl Default for NameAddresses {
 }
 
 impl NameAddresses {
-    /// The address that new connections try first, among those that `suit`.
+    /// Returns the address that a new connection should try first, among the `addresses` that
+    /// `suits` accepts.
     pub fn first(
         &self,
         addresses: &[SocketAddr],
@@ -60,13 +65,14 @@ impl NameAddresses {
         suitable.min_by_key(|address| place(&order, address.ip()))
     }
 
-    /// Puts addresses into the order in which they are tried.
+    /// Sorts `addresses` into the order in which connections try them.
     pub(super) fn sort(&self, addresses: &mut [SocketAddr]) {
         let order = self.order.load();
         addresses.sort_by_key(|address| place(&order, address.ip()));
     }
 
-    /// Puts those addresses that are new at the end of the line.
+    /// Appends addresses that are not yet known to the end of the order in which addresses are
+    /// tried.
     pub(super) fn add(&self, addresses: impl Iterator<Item = IpAddr> + Clone) {
         self.change(|order| {
             for ip in addresses.clone() {
@@ -77,27 +83,29 @@ impl NameAddresses {
         });
     }
 
-    /// Forgets the addresses that the name has lost.
+    /// Forgets every address that is not in `listed`, the latest look-up result for the name.
     pub(super) fn keep_only(&self, listed: &[SocketAddr]) {
         self.change(|order| order.retain(|&ip| listed.iter().any(|address| address.ip() == ip)));
     }
 
-    /// These addresses failed while another one answered: new connections try them last.
+    /// Makes new connections try the `failed` addresses last. Call this when they failed while
+    /// another address of the name worked.
     pub fn avoid(&self, failed: &[IpAddr]) {
         self.change(|order| order.sort_by_key(|ip| failed.iter().position(|it| it == ip)));
     }
 
-    /// Puts these addresses first, as another process or node has them.
+    /// Moves the addresses in `before` to the front, in that order. Used to adopt the order of
+    /// another process or node.
     pub(crate) fn prefer(&self, before: &[IpAddr]) {
         self.change(|order| order.sort_by_key(|&ip| place(before, ip)));
     }
 
-    /// All addresses, the one in use first.
+    /// Returns all addresses in the order in which they are tried. The first is the address in use.
     pub(crate) fn order(&self) -> Vec<IpAddr> {
         self.order.load().to_vec()
     }
 
-    /// The addresses that are tried after the one in use.
+    /// Returns all addresses except the address in use, in the order in which they are tried.
     pub fn avoided(&self) -> Vec<IpAddr> {
         self.order.load().iter().skip(1).copied().collect()
     }
@@ -108,23 +116,26 @@ impl NameAddresses {
             edit(&mut order);
             order
         };
-        // Each of thousands of ports reports the same addresses, and a swap is slow.
+        // Skip the slow swap if the order is unchanged, because each of thousands of ports may
+        // report the same addresses.
         let order = self.order.load();
         if edited(&order) != **order {
             self.order.rcu(edited);
         }
     }
 
-    /// The address at which a client has open connections, with the port of the first one.
+    /// Returns the server address to which `client` has open connections, with the port of its
+    /// first connection.
     pub fn of_client(&self, client: IpAddr) -> Option<SocketAddr> {
         self.shard(client).get(&client).map(|used| used.address)
     }
 
-    /// Registers a client's open connection. `given_up`: the previous address of the client, if its
-    /// server is gone.
+    /// Registers an open connection from `client` to `address`, so that the client's next
+    /// connections use that address too. `given_up` is the client's previous server address, if
+    /// that server is gone; the client may then switch to `address`.
     ///
     /// # Errors
-    /// The client has connections open at this other address.
+    /// Returns the other server address to which the client already has open connections.
     pub fn claim(
         self: &Arc<Self>,
         client: IpAddr,
@@ -148,7 +159,9 @@ impl NameAddresses {
                     }
                     used.address = address;
                 } else if used.address.port() == 0 {
-                    used.address = address; // a UDP session came first, and names no port
+                    // Record this connection's port: the client began with a UDP session, which
+                    // records port 0.
+                    used.address = address;
                 }
                 used.connections += 1;
             }
@@ -164,12 +177,14 @@ impl NameAddresses {
     }
 }
 
-/// An address that is not in the line comes after all others.
+/// Returns the index of `ip` in `order`. An unknown address gets an index after all known
+/// addresses.
 fn place(order: &[IpAddr], ip: IpAddr) -> usize {
     order.iter().position(|&it| it == ip).unwrap_or(order.len())
 }
 
-/// An open connection. It keeps its client at the address until it is dropped.
+/// A guard for one open connection. Until it is dropped, the client's new connections go to the
+/// same address of the host name.
 #[derive(Debug)]
 pub struct AddressClaim {
     name: Arc<NameAddresses>,
@@ -187,8 +202,8 @@ impl Drop for AddressClaim {
     }
 }
 
-/// Sorts the addresses of a name, as name servers shuffle their answers: all nodes begin with the
-/// same order. The IP family that the look-up put first stays first.
+/// Returns a name's addresses sorted, so that all nodes begin with the same order although name
+/// servers shuffle their answers. The IP family that the look-up put first stays first.
 pub fn in_common_order(addresses: &[SocketAddr]) -> Vec<SocketAddr> {
     let is_other_family = |address: &SocketAddr| address.is_ipv4() != addresses[0].is_ipv4();
     let mut ordered = addresses.to_vec();
@@ -240,7 +255,7 @@ mod tests {
         assert!(name.claim(other, b, None).is_ok(), "another client");
         drop(first);
         assert_eq!(claim(b, None).err(), Some(a.ip()));
-        // Its address is given up: the next ones follow.
+        // The client gives up address `a`, so its next connections go to `b`.
         let third = claim(b, Some(a.ip())).expect("the other one is left");
         assert_eq!(name.of_client(client), Some(b));
         drop((second, third));

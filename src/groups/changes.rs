@@ -1,4 +1,5 @@
-//! Tells the pools of groups what has changed, so that choosing a group need not look at all of them.
+//! Notifies the pools (the cached lists of groups that take new clients) when a group's status or
+//! load changes. Choosing a group then need not examine every group.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
@@ -7,32 +8,35 @@ use arc_swap::ArcSwap;
 
 static STATUS_VERSION: AtomicU64 = AtomicU64::new(1);
 
-/// Grows when any group gets another status, weight or rank, has its first check, or begins a slow start.
+/// Returns a process-wide counter that grows whenever a cached list of groups may be outdated. That
+/// happens when a group's status, weight, backup rank or first-check state changes, or when its
+/// slow start begins.
 pub(crate) fn status_version() -> u64 {
     STATUS_VERSION.load(Ordering::Acquire)
 }
 
-/// Call it after the value is stored.
+/// Increments [`status_version`] if the two values differ. Call this after storing the new value.
 pub(super) fn note_change<T: PartialEq>(before: T, now: T) {
     if before != now {
         STATUS_VERSION.fetch_add(1, Ordering::Release);
     }
 }
 
-/// One bit for each group of a pool: its load has fallen.
+/// A bit set with one bit for each group of a pool. A set bit means that the group's load has
+/// fallen, so its rank must be recomputed.
 #[derive(Debug)]
-pub(super) struct Lighter(Arc<[AtomicU64]>);
+pub(super) struct FallenLoads(Arc<[AtomicU64]>);
 
-impl Lighter {
-    pub fn new(groups: usize) -> Lighter {
-        Lighter(
+impl FallenLoads {
+    pub fn new(groups: usize) -> FallenLoads {
+        FallenLoads(
             (0..groups.div_ceil(64))
                 .map(|_| AtomicU64::new(0))
                 .collect(),
         )
     }
 
-    /// Clears the bits, and passes on the place of each.
+    /// Clears all set bits, and calls `found` with the index of each.
     pub fn take(&self, mut found: impl FnMut(usize)) {
         let set = self
             .0
@@ -49,21 +53,23 @@ impl Lighter {
     }
 }
 
-/// The pools that rank a group by one of its counts, each with the group's place there.
+/// The rankings to notify when one group's stick count or connection count falls. Each entry holds
+/// a ranking's bit set and the group's index in it.
 #[derive(Debug, Default)]
 pub(super) struct Watchers(ArcSwap<Vec<Watcher>>);
 
 type Watcher = (Weak<[AtomicU64]>, usize);
 
 impl Watchers {
-    pub fn add(&self, lighter: &Lighter, place: usize) {
+    pub fn add(&self, fallen_loads: &FallenLoads, place: usize) {
         self.0.rcu(|all| {
             let alive = all.iter().filter(|(it, _)| it.strong_count() > 0).cloned();
-            Vec::from_iter(alive.chain([(Arc::downgrade(&lighter.0), place)]))
+            Vec::from_iter(alive.chain([(Arc::downgrade(&fallen_loads.0), place)]))
         });
     }
 
-    /// Call it after the count has fallen.
+    /// Marks the group as less loaded in every watching ranking. Call this after lowering the
+    /// group's count.
     pub fn notify(&self) {
         for (bits, place) in self.0.load().iter() {
             if let Some(bits) = bits.upgrade() {

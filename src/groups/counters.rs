@@ -22,52 +22,64 @@ use arc_swap::ArcSwap;
 /// The counts and other state of one group that outlive a reload.
 #[derive(Debug)]
 pub struct GroupCounters {
-    /// Stick entries that name the group.
+    /// The number of sticks that point to this group, including outdated sticks.
     pub sticks: AtomicU64,
-    /// Those of them that a node without a leader has replaced, or that have expired there.
+    /// How many of the group's `sticks` have been replaced or have expired on this node while it
+    /// serves without a leader.
     outdated_sticks: AtomicU64,
-    /// `max_connections`, and the queue for it.
+    /// The slots that enforce the group's `max_connections`, and the queue for a free slot.
     pub slots: Slots,
-    /// The order of `tcpffee drain --keep` or `disable --keep`, with which each generation begins.
+    /// The order given by `tcpffee drain --keep` or `disable --keep`. It applies again after each
+    /// reload.
     pub lasting_order: StatusOverride,
-    /// A check with `rise = "manual"` has given the lasting order.
+    /// Whether `lasting_order` is a hold, given by a check with `rise = "manual"` instead of an
+    /// operator.
     is_hold: AtomicBool,
-    /// Its id in the stick table; `None`: that of the configuration.
+    /// The group's id in the stick table. `None` means that the stick id equals the configured
+    /// group id.
     pub(crate) stick_id: Option<StickId>,
-    /// The status that the cluster has agreed on; Up on a standalone node.
+    /// The status that the cluster has agreed on for the group. Always Up on a standalone node.
     pub cluster_status: SharedStatus,
-    /// The stick table's log says that it fails its checks.
+    /// Whether the group fails its health checks according to the stick table's Raft log.
     fails_in_cluster: AtomicBool,
-    /// The weight that the cluster has agreed on; 0: the configured one applies.
+    /// The weight that the cluster has agreed on for the group, or 0 if the configured weight
+    /// applies.
     cluster_weight: AtomicU32,
-    /// Whether it is a backup for the cluster; applies together with the weight.
+    /// Whether the cluster has agreed that the group is a backup. Used only while `cluster_weight`
+    /// is not 0.
     cluster_backup: AtomicBool,
     cluster_backup_rank: AtomicU8,
-    /// In [`Millis`]; zero: it is not Draining.
+    /// When the group became Draining, in [`Millis`], or 0 if it is not Draining.
     draining_since_ms: AtomicU64,
-    /// In [`Millis`]; zero: it was Up from the start, or is not Up.
+    /// When the group last became Up, in [`Millis`]. It is 0 if the group is not Up, or has been Up
+    /// from the start.
     up_since_ms: AtomicU64,
     disables: AtomicU32,
-    /// In [`Millis`]; zero: never.
+    /// When the server last accepted a client's connection although health checks could not reach
+    /// it, in [`Millis`]. It is 0 if that never happened.
     reached_at_ms: AtomicU64,
-    /// The last datagram from any of its targets.
+    /// When any target of the group last sent a datagram to a client.
     pub(crate) udp_answer: CachePadded<LastTime>,
     connections: Box<[CachePadded<AtomicI64>]>,
-    /// Connections that are on their way to the group. Only `least-connections` counts them.
+    /// The number of connections that are assigned to the group but not yet established. Counted
+    /// only with `balance = "least-connections"`.
     connecting: CachePadded<AtomicU64>,
-    /// The last silence of a target at a port of a range.
+    /// The last connect that got no response at any port of a port range. It applies to all of the
+    /// group's ports in ranges.
     pub(super) range_failure: LastFailure,
     pub(super) stick_watchers: Watchers,
     pub(super) connection_watchers: Watchers,
     pub(super) last_turns: LastTurns,
 }
 
-/// Counts a connection that is on its way to a group, until it is dropped.
+/// A guard that counts one not yet established connection towards a group's load, until it is
+/// dropped.
 #[derive(Debug)]
 pub(crate) struct Connecting(Arc<GroupCounters>);
 
 impl Connecting {
-    /// `None` if the group's `balance` does not ask for the count.
+    /// Starts counting a connection to `group`. Returns `None` unless the service uses
+    /// `balance = "least-connections"`, as no other policy needs the count.
     pub fn to(group: &Group) -> Option<Connecting> {
         (group.settings.service.balance == Balance::LeastConnections).then(|| {
             group.counters.connecting.fetch_add(1, Ordering::Relaxed);
@@ -84,7 +96,7 @@ impl Drop for Connecting {
 }
 
 impl GroupCounters {
-    /// Counters for this many workers.
+    /// Creates zeroed counters, with a separate connection count for each of the `workers`.
     pub fn new(workers: usize) -> GroupCounters {
         GroupCounters {
             sticks: AtomicU64::new(0),
@@ -114,14 +126,15 @@ impl GroupCounters {
         }
     }
 
-    /// The weight that the cluster has agreed on, and whether the group is a backup; `None`: the
-    /// configuration applies.
+    /// Returns the weight and the backup flag that the cluster has agreed on for the group. Returns
+    /// `None` if the configured values apply.
     pub fn cluster_weight(&self) -> Option<(u32, bool)> {
         let weight = self.cluster_weight.load(Ordering::Relaxed);
         (weight > 0).then(|| (weight, self.cluster_backup.load(Ordering::Relaxed)))
     }
 
-    /// Sets what the cluster has agreed on.
+    /// Stores the weight and the backup flag that the cluster has agreed on. A weight of 0 makes
+    /// the configured values apply.
     pub fn set_cluster_weight(&self, weight: u32, backup: bool) {
         note_change(self.cluster_backup.swap(backup, Ordering::Relaxed), backup);
         note_change(self.cluster_weight.swap(weight, Ordering::Relaxed), weight);
@@ -131,7 +144,8 @@ impl GroupCounters {
         self.fails_in_cluster.load(Ordering::Relaxed)
     }
 
-    /// Returns whether that is new.
+    /// Records whether the group fails its checks according to the stick table's Raft log. Returns
+    /// whether the value has changed.
     pub(crate) fn set_fails_in_cluster(&self, fails: bool) -> bool {
         self.fails_in_cluster.swap(fails, Ordering::Relaxed) != fails
     }
@@ -147,7 +161,8 @@ impl GroupCounters {
         );
     }
 
-    /// Whether a check with `rise = "manual"` has given the lasting order.
+    /// Returns whether the group has a hold: a lasting order given by a check with
+    /// `rise = "manual"`.
     pub(crate) fn has_hold(&self) -> bool {
         self.is_hold.load(Ordering::Relaxed) && self.lasting_order.get().is_some()
     }
@@ -157,12 +172,13 @@ impl GroupCounters {
         self.lasting_order.set(status);
     }
 
-    /// Its load for `least-connections`: open connections, and those on their way.
+    /// Returns the group's load for `least-connections`: open connections plus connections that are
+    /// still being established.
     pub(crate) fn load(&self) -> u64 {
         self.connections() + self.connecting.load(Ordering::Relaxed)
     }
 
-    /// Stick entries that name the group.
+    /// Returns the number of sticks that point to this group, not counting outdated sticks.
     pub fn sticks(&self) -> u64 {
         let outdated = self.outdated_sticks.load(Ordering::Relaxed);
         self.sticks.load(Ordering::Relaxed).saturating_sub(outdated)
@@ -184,19 +200,20 @@ impl GroupCounters {
         self.stick_watchers.notify();
     }
 
-    /// When the group became Draining; `None`: it is not.
+    /// Returns when the group became Draining, or `None` if it is not Draining.
     pub fn draining_since(&self) -> Option<Millis> {
         let since = self.draining_since_ms.load(Ordering::Relaxed);
         (since != 0).then_some(Millis(since))
     }
 
-    /// When the group last came Up, or was added; `None`: it was Up from the start, or is not Up.
+    /// Returns when the group last became Up or was added. Returns `None` if the group is not Up,
+    /// or has been Up from the start.
     pub fn up_since(&self) -> Option<Millis> {
         let at = self.up_since_ms.load(Ordering::Relaxed);
         (at != 0).then_some(Millis(at))
     }
 
-    /// Notes that the group comes Up now; its slow start begins.
+    /// Records that the group has just become Up, which begins its slow start.
     pub fn note_up(&self, now: Millis) {
         note_change(
             self.up_since_ms.swap(now.0.max(1), Ordering::Relaxed),
@@ -204,7 +221,8 @@ impl GroupCounters {
         );
     }
 
-    /// Continues the `drain_timeout` and the slow start of another process.
+    /// Takes over the start times of the group's `drain_timeout` and slow start from the old
+    /// process at an upgrade.
     pub(super) fn set_times(&self, draining_since: Option<Millis>, up_since: Option<Millis>) {
         self.draining_since_ms
             .store(draining_since.unwrap_or_default().0, Ordering::Relaxed);
@@ -212,7 +230,7 @@ impl GroupCounters {
         note_change(self.up_since_ms.swap(up_since, Ordering::Relaxed), up_since);
     }
 
-    /// How often the group has become Disabled, however briefly.
+    /// Returns how often the group has become Disabled, however briefly.
     pub(crate) fn disables(&self) -> u32 {
         self.disables.load(Ordering::Relaxed)
     }
@@ -225,12 +243,14 @@ impl GroupCounters {
         Millis(self.reached_at_ms.load(Ordering::Relaxed))
     }
 
-    /// The server has accepted a connection although its checks do not reach it.
+    /// Records that the server has accepted a client's connection although health checks cannot
+    /// reach it.
     pub(crate) fn note_reached(&self, now: Millis) {
         self.reached_at_ms.store(now.0, Ordering::Relaxed);
     }
 
-    /// Notes a new status.
+    /// Updates the group's timers for a new status. Draining starts the drain timer, any other
+    /// status clears it, and any status but Up ends the slow start.
     pub fn note_status(&self, status: Status, now: Millis) {
         if status != Status::Up {
             self.up_since_ms.store(0, Ordering::Relaxed);
@@ -242,7 +262,8 @@ impl GroupCounters {
         }
     }
 
-    /// Adds to the connections of one worker. Each worker writes its own cache line.
+    /// Adds `by`, which may be negative, to the group's connection count for one worker. Each
+    /// worker's count is in a cache line of its own.
     pub fn add_connections(&self, worker: usize, by: i64) {
         self.connections[worker].fetch_add(by, Ordering::Relaxed);
         if by < 0 {
@@ -250,7 +271,7 @@ impl GroupCounters {
         }
     }
 
-    /// Open connections with the group, of all workers.
+    /// Returns the number of open connections to the group, summed over all workers.
     pub fn connections(&self) -> u64 {
         let sum: i64 = self
             .connections
@@ -261,29 +282,34 @@ impl GroupCounters {
     }
 }
 
-/// The state of every numbered group since the start of the process, and of all other groups and
-/// targets in use.
+/// Keeps the state of groups and targets across reloads. The counters of a group with a configured
+/// number stay for the life of the process. Other groups, and all targets, stay only while they are
+/// in use.
 #[derive(Debug)]
 pub struct GroupRegistry {
     workers: usize,
-    /// By stick id.
+    /// The counters of each group, keyed by stick id.
     counters: Mutex<HashMap<StickId, Arc<GroupCounters>>>,
-    /// Configured ids and the stick ids that differ from them.
+    /// The stick id of each group whose stick id differs from its configured id.
     renumbered: Mutex<HashMap<GroupId, StickId>>,
-    /// By configured id, stick id and address.
+    /// The state of each target, keyed by the group's configured id, its stick id, and the target's
+    /// address.
     targets: Mutex<HashMap<(GroupId, StickId, TargetAddr), Arc<TargetState>>>,
-    /// By configured id and stick id: the targets in the latest generation.
+    /// Each group's targets in the latest configuration, keyed by the group's configured id and
+    /// stick id.
     ranges: Mutex<HashMap<(GroupId, StickId), Weak<Targets>>>,
-    /// By stick id and host name: all ports of a group use the same address of a name. A client's
-    /// session stays at its address even if the group is renumbered.
+    /// The addresses of each host name, keyed by the group's stick id and the name. The key has no
+    /// port, so all ports of a group use the same address. It uses the stick id, so a client keeps
+    /// its address when the group is renumbered.
     names: Mutex<HashMap<(StickId, String), Arc<NameAddresses>>>,
     services: Mutex<HashMap<ServiceId, Arc<ServiceLoad>>>,
-    /// For the health page: which addresses of names are not used, or are no longer listed.
+    /// Warnings for the health page about addresses of host names that are not used, or that the
+    /// name no longer lists.
     pub(crate) address_warnings: ArcSwap<Vec<String>>,
 }
 
 impl GroupRegistry {
-    /// An empty registry for this many workers.
+    /// Creates an empty registry for a process with this number of workers.
     pub fn new(workers: usize) -> GroupRegistry {
         GroupRegistry {
             workers,
@@ -297,15 +323,16 @@ impl GroupRegistry {
         }
     }
 
-    /// The same for as long as a generation or a session has the service.
+    /// Returns the load counters of a service. Every call returns the same counters as long as a
+    /// configuration or a session still holds them.
     pub(crate) fn load_of(&self, service: ServiceId) -> Arc<ServiceLoad> {
         let mut services = self.services.lock().unwrap_or_else(PoisonError::into_inner);
         services.retain(|_, it| Arc::strong_count(it) > 1);
         Arc::clone(services.entry(service).or_default())
     }
 
-    /// Ends the draining of groups that are `gone`. If they are configured again, their
-    /// `drain_timeout` restarts.
+    /// Clears the drain timer of each group for which `gone` returns true. If such a group is
+    /// configured again, its `drain_timeout` restarts.
     pub(crate) fn end_draining(&self, gone: impl Fn(StickId) -> bool) {
         let counters = self.lock_counters();
         for counters in counters
@@ -317,12 +344,14 @@ impl GroupRegistry {
         }
     }
 
-    /// Removes the counters of groups that the files gave no number, once nothing uses them.
+    /// Removes the counters of groups without a configured number, once they have no sticks and no
+    /// other references.
     pub(crate) fn forget_unused_counters(&self) {
         let mut all = self.lock_counters();
         let unused =
             all.extract_if(|id, it| id.as_number().may_be_derived() && Arc::strong_count(it) == 1);
-        // A table may have counted an entry in between.
+        // Put back counters that have sticks or were referenced again, because a stick table may
+        // have counted a stick in the meantime.
         let needed = unused.filter_map(|(id, counters)| match Arc::try_unwrap(counters) {
             Ok(counters) if counters.sticks.load(Ordering::Relaxed) == 0 => None,
             Ok(counters) => Some((id, Arc::new(counters))),
@@ -336,7 +365,8 @@ impl GroupRegistry {
         self.counters.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The outdated sticks of all groups.
+    /// Returns the total number of sticks that have been replaced or have expired on this node
+    /// while it serves without a leader.
     pub(crate) fn outdated_sticks(&self) -> u64 {
         let counters = self.lock_counters();
         let outdated = counters.values().map(|it| &it.outdated_sticks);
@@ -350,7 +380,8 @@ impl GroupRegistry {
         }
     }
 
-    /// Sets the stick ids of renumbered groups, by their configured ids.
+    /// Replaces the map from configured id to stick id. The map contains only groups for which the
+    /// two ids differ.
     pub(crate) fn set_stick_ids(&self, stick_ids: HashMap<GroupId, StickId>) {
         let mut renumbered = self
             .renumbered
@@ -359,12 +390,12 @@ impl GroupRegistry {
         *renumbered = stick_ids;
     }
 
-    /// The counters of the group with this configured id.
+    /// Returns the counters of the group with this configured id, and creates them if needed.
     pub fn of_configured(&self, id: GroupId) -> Arc<GroupCounters> {
         self.counters_of(self.stick_id(id))
     }
 
-    /// The stick id for a configured id.
+    /// Returns the stick id of the group with this configured id.
     pub(super) fn stick_id(&self, configured: GroupId) -> StickId {
         let renumbered = self
             .renumbered
@@ -376,7 +407,7 @@ impl GroupRegistry {
             .unwrap_or(StickId::same_as(configured))
     }
 
-    /// The counters of the group with this stick id, created if missing.
+    /// Returns the counters of the group with this stick id, and creates them if needed.
     pub(crate) fn counters_of(&self, id: StickId) -> Arc<GroupCounters> {
         let mut counters = self.lock_counters();
         let made = || {
@@ -388,7 +419,7 @@ impl GroupRegistry {
         Arc::clone(counters.entry(id).or_insert_with(made))
     }
 
-    /// Open connections with the group with this stick id.
+    /// Returns the number of open connections to the group with this stick id.
     pub(crate) fn connections_of(&self, id: StickId) -> u64 {
         let counters = self.lock_counters();
         counters
@@ -396,7 +427,8 @@ impl GroupRegistry {
             .map_or(0, |counters| counters.connections())
     }
 
-    /// The state of a target of the group with this configured id, created if missing.
+    /// Returns the state of one target of the group with this configured id, and creates the state
+    /// if needed.
     pub fn target(&self, group: GroupId, configured: &TargetAddr) -> Arc<TargetState> {
         let stick_id = self.stick_id(group);
         let mut targets = self.targets.lock().unwrap_or_else(PoisonError::into_inner);
@@ -411,7 +443,8 @@ impl GroupRegistry {
         Arc::clone(targets.entry(key).or_insert_with(made))
     }
 
-    /// The targets of the group with this configured id, for a new generation.
+    /// Builds a group's targets for a new configuration. Targets that have not changed keep their
+    /// state.
     pub(crate) fn targets_of(&self, group: GroupId, ranges: Vec<TargetRange>) -> Arc<Targets> {
         let key = (group, self.stick_id(group));
         let mut all = self.ranges.lock().unwrap_or_else(PoisonError::into_inner);
@@ -420,7 +453,8 @@ impl GroupRegistry {
         targets
     }
 
-    /// The counters of all groups, without keeping any of them.
+    /// Returns weak references to the counters of all groups, so that unused counters can still be
+    /// removed.
     pub(crate) fn all_counters(&self) -> HashMap<StickId, Weak<GroupCounters>> {
         self.lock_counters()
             .iter()
@@ -428,7 +462,7 @@ impl GroupRegistry {
             .collect()
     }
 
-    /// All host names in use, by stick id and name.
+    /// Returns the addresses of all host names in use, keyed by the group's stick id and the name.
     pub(crate) fn names(&self) -> HashMap<(StickId, String), Arc<NameAddresses>> {
         let names = self.names.lock().unwrap_or_else(PoisonError::into_inner);
         names.clone()
@@ -440,7 +474,8 @@ impl GroupRegistry {
         Arc::clone(names.entry((stick_id, host)).or_default())
     }
 
-    /// Removes targets that no generation uses, and their names once they have no connections.
+    /// Removes targets that no loaded configuration uses any more. Also removes host names that
+    /// have neither targets nor open connections.
     pub fn forget_unused_targets(&self) {
         self.ranges
             .lock()

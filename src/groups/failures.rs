@@ -1,7 +1,8 @@
-//! What clients' own connects have shown about a target. It needs no health check.
+//! Remembers which targets have failed a client's connect. This works without health checks.
 //!
-//! After a failed connect, new clients avoid the target for a pause. Then one of them tries it, which starts
-//! the next pause. The first success ends that. Each node of a cluster goes by its own connects.
+//! After a failed connect, new clients avoid the target for a pause. Then one new client tries the
+//! target, which starts the next pause. The first successful connect ends the avoidance. Each node
+//! of a cluster uses only its own connects.
 
 use std::sync::atomic::{AtomicI32, AtomicU64, Ordering};
 use std::time::Duration;
@@ -14,27 +15,31 @@ use crate::config::Protocol;
 use crate::net::address::Port;
 use crate::util::clock::Millis;
 
-/// The pause after a refusal. Another try costs a client no time.
+/// How long new clients avoid a target after it refused a connect. The pause is short, because
+/// another refusal costs a client no time.
 const PAUSE_AFTER_REFUSAL: Duration = Duration::from_secs(1);
-/// The pause after silence. Another try may cost a client all of `connect_timeout`.
+/// How long new clients avoid a target after a connect got no response. The pause is long, because
+/// another try may cost a client the whole `connect_timeout`.
 const PAUSE_AFTER_SILENCE: Duration = Duration::from_secs(10);
 
-/// The last connect to a target has failed.
+/// The time and error of the last connect to a target, which has failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Failure {
     pub at: Millis,
     pub error: Errno,
-    /// When a connect last began or failed.
+    /// When a connect to the target last began or failed. The pause before the next try starts at
+    /// this time.
     tried_at: Millis,
 }
 
 impl Failure {
-    /// Whether there was no sign of the target's host.
+    /// Returns whether the target's host did not respond at all: the connect timed out, or the host
+    /// was unreachable.
     pub fn is_silence(self) -> bool {
         is_silence(self.error)
     }
 
-    /// Whether it is time for a new client to try the target again.
+    /// Returns whether the pause is over, so that a new client may try the target again.
     pub fn is_due(self, now: Millis) -> bool {
         let pause = if self.is_silence() {
             PAUSE_AFTER_SILENCE
@@ -52,14 +57,15 @@ fn is_silence(error: Errno) -> bool {
     )
 }
 
-/// The last [`Failure`] of a target, shared by all workers. While the target works, they only read it.
+/// The last [`Failure`] of a target, shared by all workers. While the target works, the workers
+/// only read these fields.
 #[derive(Debug, Default)]
 pub(super) struct LastFailure {
-    /// In [`Millis`]; zero: the last connect has not failed.
+    /// When the last connect failed, in [`Millis`], or 0 if the last connect did not fail.
     at_ms: AtomicU64,
     error: AtomicI32,
     tried: LastTime,
-    /// It stays after a success.
+    /// When a connect last failed. Unlike `at_ms`, this time is kept after a successful connect.
     failed: LastTime,
     recovered: LastTime,
 }
@@ -78,7 +84,8 @@ impl LastFailure {
         self.at_ms.load(Ordering::Relaxed) != 0
     }
 
-    /// A connect that began before the target came back says nothing about now.
+    /// Records a failed connect. Ignores a connect that `began` before the target last recovered,
+    /// because its result is outdated.
     fn set(&self, error: Errno, began: Millis, now: Millis) {
         if self.recovered.get() <= Some(began) {
             self.error.store(error.raw_os_error(), Ordering::Relaxed);
@@ -101,11 +108,13 @@ impl LastFailure {
     }
 }
 
-/// A refusal concerns one target. Silence at a port of a range concerns all such ports: otherwise each of a
-/// thousand ports would cost a client its time. It never concerns the single ports, as a firewall may drop
-/// packets to ports that are not in use.
+/// Tracks failed connects. A refusal applies only to the refusing target. No response at a port of
+/// a range applies to all of the group's ports in ranges; otherwise each of a thousand ports would
+/// cost a client a timeout. Such a failure never applies to the single ports, because a firewall
+/// may drop packets to unused ports of a range.
 impl Group {
-    /// The failure of the last connect for a listened port, if it has failed.
+    /// Returns the failure of the last connect for a listened port, or `None` if that connect did
+    /// not fail.
     pub(crate) fn failure_at(&self, port: Port) -> Option<Failure> {
         let of_range = || {
             self.counters
@@ -119,8 +128,8 @@ impl Group {
             .or_else(of_range)
     }
 
-    /// The targets whose last connect has failed. Ports of a range are left out if the service has single
-    /// ports, since they are often closed.
+    /// Returns the targets whose last connect has failed. If the service has single ports, the
+    /// ports of ranges are left out, because they are often closed.
     pub(crate) fn failed_targets(&self) -> impl Iterator<Item = (Port, &Target, Failure)> {
         let service = &self.settings.service;
         let has_single = !service.single_ports.is_empty() || !service.single_udp_ports.is_empty();
@@ -131,7 +140,8 @@ impl Group {
         failed.filter(move |(port, ..)| !(has_single && self.is_in_range(*port)))
     }
 
-    /// Whether the server has failed a client at this port within this time, even if it works again.
+    /// Returns whether a client's connect to this server port has failed within the last `within`,
+    /// even if the server works again now.
     pub(crate) fn has_had_break(
         &self,
         (protocol, port): (Protocol, Option<u16>),
@@ -147,19 +157,21 @@ impl Group {
             .any(|at| now.since(at) < within)
     }
 
-    /// A client begins to connect.
+    /// Records that a client begins to connect to `target`. If the target has failed before, this
+    /// restarts the pause in which new clients avoid it.
     pub(crate) fn note_try(&self, target: &Target, now: Millis) {
         target.state.failure.note_try(now);
         self.counters.range_failure.note_try(now);
     }
 
-    /// The target has taken a connection, or a UDP session.
+    /// Clears the target's failure, because the target has accepted a connection or a UDP session.
     pub(crate) fn note_success(&self, target: &Target, now: Millis) {
         target.state.failure.clear(now);
         self.counters.range_failure.clear(now);
     }
 
-    /// A connect for a listened port has failed now.
+    /// Records that a connect for a listened port has just failed. `began` is the time at which the
+    /// connect started.
     pub(crate) fn note_failure(&self, port: Port, error: Errno, began: Millis, now: Millis) {
         if let Some(target) = self.targets.get(port) {
             target.state.failure.set(error, began, now);
@@ -169,7 +181,8 @@ impl Group {
         }
     }
 
-    /// The group is Up again, by its checks or by an operator.
+    /// Clears the failures of all targets. Call this when health checks or an operator bring the
+    /// group Up again.
     pub(crate) fn forget_failures(&self, now: Millis) {
         self.targets
             .all_used()

@@ -1,4 +1,4 @@
-//! One group in force: its status, its share of new clients, and its targets.
+//! One group of the running configuration: its status, its share of new clients, and its targets.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -15,54 +15,59 @@ use crate::config::{
 use crate::net::address::Port;
 use crate::util::clock::Millis;
 
-/// Parts of one unit of weight, for slow starts. A power of two, so that it changes no comparison
-/// of weights, not even in floating point.
+/// The number of parts into which one unit of weight is divided, so that a slow start can raise a
+/// weight gradually. It is a power of two, so that scaling changes no comparison of weights, even
+/// in floating point.
 pub(super) const PARTS: u64 = 1024;
 
-/// One group of one generation.
+/// A group with its settings, targets and status. Each reload builds a new `Group`.
 #[derive(Debug)]
 pub struct Group {
-    /// As in `[groups.N]`.
+    /// The group's id: the `N` of `[groups.N]`, or a hash if the file gives the group no number.
     pub id: GroupId,
-    /// Its name, if it has one.
+    /// The group's name, if it has a name.
     pub name: Option<String>,
-    /// Its share of new keys, at least 1. [`Group::share`] is the one that applies.
+    /// The configured weight for new clients, at least 1. Use [`Group::share`] for the weight in
+    /// force, which a cluster may override.
     pub weight: u32,
-    /// Takes new keys only while no other group is Up. [`Group::is_backup`] is the one that
-    /// applies.
+    /// Whether the group is configured as a backup, which takes new clients only while no other
+    /// group is Up. Use [`Group::is_backup`] for the value in force, which a cluster may override.
     pub backup: bool,
-    /// How long its share of new keys rises after it has come Up.
+    /// The time over which the group's share of new clients rises to its full weight after the
+    /// group becomes Up.
     pub slow_start: Option<Duration>,
-    /// What happens to open connections when it becomes Disabled.
+    /// What happens to open connections when the group becomes Disabled.
     pub on_disabled: OnDisabled,
-    /// How long connections may stay while it is Draining.
+    /// How long connections may stay open while the group is Draining.
     pub drain_timeout: Option<Duration>,
-    /// How long its UDP sessions may be silent; `None`: the global `udp_timeout`.
+    /// How long the group's UDP sessions may be idle. With `None`, the global `udp_timeout`
+    /// applies.
     pub udp_timeout: Option<Duration>,
-    /// The PROXY protocol header at the start of its connections.
+    /// The PROXY protocol header to send at the start of each connection to the group's server.
     pub send_proxy: Option<ProxyHeader>,
-    /// Connections that it may have at once; `None`: no limit.
+    /// The maximum number of simultaneous connections to the group, or `None` for no limit.
     pub max_connections: Option<u64>,
-    /// Its connections use the clients' addresses as their source.
+    /// Whether connections to the group's server use the client's address as their source address.
     pub transparent: bool,
-    /// Counts and state that outlive the generation.
+    /// The group's counts and other state that outlive a reload.
     pub counters: Arc<GroupCounters>,
-    /// The result of its health checks.
+    /// The status that the health checks give the group.
     pub health: Arc<SharedStatus>,
-    /// An operator's order; a reload ends it, unless it is a lasting one.
+    /// The drain, disable or enable order in force for the group. A reload ends the order, unless
+    /// it is a lasting order (`--keep`).
     pub status_override: Arc<StatusOverride>,
-    /// Its id in the stick table.
+    /// The group's id in the stick table. It stays the same when the group is renumbered.
     pub(crate) stick_id: StickId,
-    /// All that the file says about it.
+    /// All of the group's settings from the configuration file.
     pub(crate) settings: Arc<GroupSettings>,
-    /// As in `settings`.
+    /// The id of the group's service, copied from `settings`.
     pub(crate) service: ServiceId,
     pub(crate) configured: Status,
     pub(crate) targets: Arc<Targets>,
 }
 
 impl Group {
-    /// A group as configured, with its targets by listened port.
+    /// Builds a group from its settings, its targets, and the state that outlives reloads.
     pub(crate) fn configured_by(
         config: &Arc<GroupSettings>,
         targets: Arc<Targets>,
@@ -98,36 +103,41 @@ impl Group {
         }
     }
 
-    /// The status that applies: the most severe of the intended one, the health checks' and the
-    /// cluster's.
+    /// Returns the status in force: the most severe of [`Group::intended_status`], the health
+    /// checks' status, and the status that the cluster has agreed on.
     pub fn status(&self) -> Status {
         self.intended_status()
             .max(self.health.status())
             .max(self.counters.cluster_status.status())
     }
 
-    /// Whether health checks have taken it out.
+    /// Returns whether health checks have made the group Draining or Disabled.
     pub(crate) fn fails_checks(&self) -> bool {
         self.health.status() != Status::Up
     }
 
-    /// Whether its sessions have to watch their server: it fails its checks, by the votes or by the stick table's
-    /// log. A node that misses the votes must not hold clients at a dead server for the whole cluster.
+    /// Returns whether the group fails its checks, according to this node's health status or the
+    /// stick table's Raft log. Sessions must then watch for a dead server. The log is consulted so
+    /// that a node that gets no health votes does not keep clients at a dead server for the whole
+    /// cluster.
     pub(crate) fn may_be_dead(&self) -> bool {
         self.fails_checks() || self.counters.fails_in_cluster()
     }
 
-    /// [`Status::is_out_by_checks`], as this node sees it.
+    /// Returns whether failing health checks are the only reason why the group gets no new clients,
+    /// as seen by this node.
     pub(crate) fn is_out_by_checks(&self) -> bool {
         Status::is_out_by_checks(self.health.status(), [self.status_without_hold()])
     }
 
-    /// Whether the order in force is a hold: a check with `rise = "manual"` has given it, not an operator.
+    /// Returns whether the order in force is a hold, given by a check with `rise = "manual"`
+    /// instead of an operator.
     pub(crate) fn is_held(&self) -> bool {
         self.counters.has_hold() && self.status_override.get() == self.counters.lasting_order.get()
     }
 
-    /// The status by configuration and operators alone. A hold keeps no client at a dead server.
+    /// Returns the status from the configuration and operators' orders. A hold is ignored, because
+    /// a hold must not keep clients at a dead server.
     pub(crate) fn status_without_hold(&self) -> Status {
         if self.is_held() {
             self.configured
@@ -136,15 +146,16 @@ impl Group {
         }
     }
 
-    /// If it fails its checks: since when neither they nor a client's connect have reached its host.
+    /// Returns the time since which neither health checks nor a client's connect have reached the
+    /// server's host. Returns `None` if the host responds, or if the group passes its checks.
     pub(crate) fn unreachable_since(&self) -> Option<Millis> {
         let since = self.health.unreachable_since();
         let since = since.filter(|_| self.may_be_dead())?;
         Some(since.max(self.counters.reached_at()))
     }
 
-    /// The status by configuration and operators, without health checks: the more severe one,
-    /// except that `tcpffee enable` overrides the configuration.
+    /// Returns the more severe of the configured status and the ordered status, ignoring health
+    /// checks. As an exception, `tcpffee enable` overrides the configuration.
     pub fn intended_status(&self) -> Status {
         match self.status_override.get() {
             Some(Status::Up) => Status::Up,
@@ -153,14 +164,15 @@ impl Group {
         }
     }
 
-    /// Its share of new keys: the cluster's value, or else the configured one.
+    /// Returns the group's weight for new clients: the weight that the cluster has agreed on, or
+    /// else the configured weight.
     pub fn share(&self) -> u32 {
         let agreed = self.counters.cluster_weight();
         agreed.map_or(self.weight, |(weight, _)| weight)
     }
 
-    /// Its share of new keys at this time, in units of 1/`PARTS`. During a slow start it is
-    /// smaller, but at least a hundredth.
+    /// Returns the group's weight at the time `now`, multiplied by `PARTS` (1024). During a slow
+    /// start the result is reduced, but not below a hundredth of the full value.
     pub fn parts(&self, now: Millis) -> u64 {
         let whole = u64::from(self.share()) * PARTS;
         let Some((left, rising)) = self.slow_start_left(now).zip(self.slow_start) else {
@@ -171,21 +183,22 @@ impl Group {
         u64::try_from(part).unwrap_or(whole).max(whole / 100)
     }
 
-    /// The rest of its slow start; `None`: it has its full share.
+    /// Returns the time left in the group's slow start, or `None` if the group has its full weight.
     pub fn slow_start_left(&self, now: Millis) -> Option<Duration> {
         let since = self.counters.up_since()?;
         let left = self.slow_start?.checked_sub(now.since(since))?;
         (!left.is_zero()).then_some(left)
     }
 
-    /// Whether it takes new keys only while no other group is Up: by the cluster's value, or else
-    /// the configured one.
+    /// Returns whether the group is a backup, which takes new clients only while no other group is
+    /// Up. The value that the cluster has agreed on overrides the configured value.
     pub fn is_backup(&self) -> bool {
         let agreed = self.counters.cluster_weight();
         agreed.map_or(self.backup, |(_, backup)| backup)
     }
 
-    /// The value of `backup` that applies, as [`Group::is_backup`].
+    /// Returns the group's rank among the backups. The value that the cluster has agreed on
+    /// overrides the configured `backup`.
     pub(crate) fn backup_rank(&self) -> BackupRank {
         match self.counters.cluster_weight() {
             Some((_, is_backup)) => self.counters.cluster_backup_rank().with_backup(is_backup),
@@ -193,12 +206,12 @@ impl Group {
         }
     }
 
-    /// The status by the configuration alone.
+    /// Returns the status that the configuration file alone gives the group.
     pub fn configured(&self) -> Status {
         self.configured
     }
 
-    /// The reasons for the status; empty while it is Up.
+    /// Returns the reasons for the group's status as text, which is empty while the group is Up.
     pub fn reason(&self) -> String {
         let (health, health_reason) = self.health.with_reason();
         let ordered = self.status_override.get();
@@ -223,19 +236,21 @@ impl Group {
         if health == status {
             reasons.push(&*health_reason);
         }
-        // The cluster's reason repeats those of its nodes, this one's among them.
+        // Use the cluster's reason only if this node has no reason of its own, because the
+        // cluster's reason would repeat this node's reasons.
         if reasons.is_empty() {
             return crate::util::node_hosts::with_hosts(cluster_reason.to_string());
         }
         reasons.join("; ")
     }
 
-    /// Its name in logs: `group 1 (birch)`, `group mail/birch`.
+    /// Returns the group's name for log lines, such as `group 1 (birch)` or `group mail/birch`.
     pub fn title(&self) -> String {
         format!("group {}", self.label())
     }
 
-    /// `1 (birch)`, or its full name if the file gives it no number.
+    /// Returns the group's number and name, such as `1 (birch)`. Returns only the full name if the
+    /// file gives the group no number.
     pub(crate) fn label(&self) -> String {
         match self.settings.full_name() {
             Some(name) if self.settings.is_numbered() => format!("{} ({name})", self.id),
@@ -244,13 +259,15 @@ impl Group {
         }
     }
 
-    /// Whether it has a usable target for the listened `port`. It has none if the port is not in
-    /// its portmap, the target's name is not resolved, or the target is this proxy itself.
+    /// Returns whether the group has a usable target for the listened `port`. Returns `false` if
+    /// the port is not in the portmap, the target's name is not resolved, or the target is this
+    /// proxy itself.
     pub fn serves(&self, port: Port) -> bool {
         self.targets.like(port).is_some_and(Target::has_endpoint)
     }
 
-    /// Why [`Group::serves`] is false, as the rest of a sentence.
+    /// Returns why [`Group::serves`] is false for `port`, worded to follow "the group", such as
+    /// "has no target for the port".
     pub(crate) fn why_unserved(&self, port: Port) -> String {
         match self.targets.like(port) {
             None => "has no target for the port".to_owned(),
@@ -264,7 +281,8 @@ impl Group {
         }
     }
 
-    /// Whether one of its targets is on the machine with this name or one of these addresses.
+    /// Returns whether any target of the group has the host name `name`, or currently uses one of
+    /// the `addresses`.
     pub(crate) fn is_at(&self, name: &str, addresses: &[IpAddr]) -> bool {
         self.targets.firsts().any(|(_, target)| {
             let has_name = matches!(&target.configured, TargetAddr::Name { host, .. } if plain_name(host) == plain_name(name));

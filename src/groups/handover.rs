@@ -1,4 +1,4 @@
-//! The state of a group as the new process of an upgrade gets it.
+//! Passes the state of the groups from the old process to the new process at an upgrade.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -10,7 +10,8 @@ use crate::config::TargetAddr;
 use crate::groups::StickId;
 use crate::util::clock::Millis;
 
-/// Everything about a group that is neither configured nor follows from its connections.
+/// The state of one group that is passed to the new process at an upgrade. It omits what the new
+/// process can derive from the configuration or the connections.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct HandedGroup {
     stick_id: StickId,
@@ -21,22 +22,23 @@ pub struct HandedGroup {
     cluster: (Status, String),
     draining_since: Option<Millis>,
     up_since: Option<Millis>,
-    /// By target.
+    /// The number of failed connects, keyed by the target's configured address.
     failed_connects: BTreeMap<String, u64>,
-    /// By host name: the addresses that are tried last.
+    /// For each host name, its addresses other than the address in use.
     avoided: BTreeMap<String, Vec<IpAddr>>,
-    /// By host name: all addresses, the one in use first. Older versions have only `avoided`.
+    /// For each host name, all of its addresses, beginning with the address in use. Older versions
+    /// send only `avoided`.
     #[serde(default)]
     addresses: BTreeMap<String, Vec<IpAddr>>,
 }
 
 impl Groups {
-    /// The state of all groups.
+    /// Returns the state of all groups, to send to the new process at an upgrade.
     pub fn hand_over(&self) -> Vec<HandedGroup> {
         self.iter().map(Group::hand_over).collect()
     }
 
-    /// Continues with the state of those groups that are still configured.
+    /// Applies the state received from the old process to the groups that are still configured.
     pub fn take_over(&self, groups: &[HandedGroup]) {
         for handed in groups {
             if let Some(group) = self.of_stick(handed.stick_id) {
@@ -91,7 +93,7 @@ impl Group {
         counters.set_times(handed.draining_since, handed.up_since);
         for (text, &count) in &handed.failed_connects {
             self.targets
-                .get_written(text)
+                .find_by_address_text(text)
                 .inspect(|it| it.state.set_failed_connects(count));
         }
         for (_, target) in self.targets.firsts() {

@@ -1,30 +1,31 @@
-//! Server groups: each has targets, a weight, a status, and a limit on its connections.
+//! Server groups: each group has targets, a weight, a status, and a limit on its connections.
 //!
-//! A [`Group`] belongs to one generation of the configuration and is rebuilt at each reload. What
-//! must outlive a reload is in its [`GroupCounters`]: sticks, connections, slots, lasting orders.
+//! A [`Group`] belongs to one generation (one loaded version of the configuration), and is rebuilt
+//! at each reload. State that must outlive a reload is in the group's [`GroupCounters`]: stick and
+//! connection counts, slots, and orders given with `--keep`.
 //!
-//! Three sources decide a group's [`Status`]: the configuration, operators (`tcpffee drain`), and
-//! health checks; in a cluster also what its nodes have agreed on. The most severe one applies.
+//! The configuration, operators (`tcpffee drain`) and health checks each give a group a [`Status`].
+//! In a cluster, the nodes also agree on a status. The most severe of these statuses applies.
 
-mod addresses; // which address of a host name is used
-mod changes; // tells the pools what has changed
+mod addresses; // chooses among the addresses of a host name
+mod changes; // notifies the pools when a group's status or load changes
 mod counters; // counts and state that outlive a reload
-pub(crate) mod discovery; // the addresses that `discover` has groups for
-mod failures; // what clients' connects have shown about the targets
-mod group; // one group
-mod handover; // their state at an upgrade
-pub mod own_listeners; // the proxy's own listeners as targets
-mod pools; // the groups of a service, kept ready for new clients
-mod ranking; // the least load among many groups
-pub mod saved_groups; // recognises renumbered groups after a reload or a restart; lasting orders
-mod service_load; // the connections of a whole service
-mod slots; // max_connections, and the queue for it
-mod status; // Up, Draining, Disabled, and who decides
-mod stick_id; // the id by which the stick table knows a group
-mod target; // where a group's connections go
-mod targets; // a group's targets by listened port, in ranges
-mod turns; // round-robin among few groups
-mod udp; // what UDP sessions and health checks find out about the server
+pub(crate) mod discovery; // tracks the addresses for which `discover` creates groups
+mod failures; // remembers which targets have failed a client's connect
+mod group; // one group's settings, status and weight
+mod handover; // passes the groups' state to the new process at an upgrade
+pub mod own_listeners; // detects targets that point back at this proxy
+mod pools; // caches which groups of a service take new clients
+mod ranking; // finds the least loaded among many groups
+pub mod saved_groups; // recognises renumbered groups, and saves orders given with `--keep`
+mod service_load; // counts the connections of a whole service
+mod slots; // enforces a group's `max_connections`, with a queue
+mod status; // Up, Draining or Disabled, as set by health checks and operators
+mod stick_id; // the id that identifies a group in the stick table
+mod target; // one server address that a group's connections go to
+mod targets; // maps a group's listened ports to its targets
+mod turns; // weighted round-robin for a small number of groups
+mod udp; // observations of a server that UDP sessions and health checks share
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::IpAddr;
@@ -54,25 +55,27 @@ pub(crate) use targets::{TargetRange, Targets, with_port};
 pub(crate) use turns::Turns;
 pub(crate) use udp::{FailedChecks, ICMP_GAP, Reply};
 
-/// Groups that an error message lists at most.
+/// The maximum number of groups that an error message lists.
 const MAX_LISTED: usize = 20;
 
-/// The groups of one generation, in the order of their ids.
+/// All groups of one loaded configuration, sorted by group id.
 #[derive(Debug, Default)]
 pub struct Groups {
     list: Vec<Group>,
-    /// Indices in the list by stick id, in ascending order. It is small, so a search stays in the cache.
+    /// Each group's stick id and its index in `list`, sorted by stick id. The entries are small, so
+    /// a binary search stays in the CPU cache.
     by_stick_id: Vec<(StickId, usize)>,
-    /// Some group is reserved, has `failback`, or has left its name.
+    /// Whether any group is reserved for certain `clients`, has `failback`, or has an address that
+    /// the `discover` name no longer lists.
     has_preferences: bool,
-    /// The services that have these groups, in ascending order of their ids.
+    /// The settings of the services that the groups belong to, sorted by service id.
     services: Vec<Arc<ServiceSettings>>,
     pools: BTreeMap<ServiceId, ServicePools>,
     are_of_cluster: bool,
 }
 
 impl Groups {
-    /// Takes groups in any order.
+    /// Builds the collection from groups in any order.
     pub fn new(mut list: Vec<Group>) -> Groups {
         list.sort_by_key(|group| group.id);
         let mut by_stick_id = Vec::from_iter(list.iter().map(|it| it.stick_id).zip(0..));
@@ -94,7 +97,8 @@ impl Groups {
         }
     }
 
-    /// The groups of this configuration.
+    /// Builds the collection like [`Groups::new`], and also keeps the services' settings from
+    /// `config`.
     pub(crate) fn of(list: Vec<Group>, config: &ProcessSettings) -> Groups {
         Groups {
             services: config.services.clone(),
@@ -107,13 +111,15 @@ impl Groups {
         self.are_of_cluster
     }
 
-    /// The settings of a service. Without them, a stick table uses its own.
+    /// Returns the settings of a service. If the result is `None`, as after [`Groups::new`], the
+    /// stick table falls back on its own settings.
     pub(crate) fn service(&self, id: ServiceId) -> Option<&ServiceSettings> {
         let at = self.services.binary_search_by_key(&id, |it| it.id);
         Some(&self.services[at.ok()?])
     }
 
-    /// Whether a known client may have to leave a working group for a better one.
+    /// Returns whether the configuration may move a known client from a working group to a
+    /// preferred group.
     pub(crate) fn has_preferences(&self) -> bool {
         self.has_preferences
     }
@@ -127,7 +133,7 @@ impl Groups {
         self.pools.get(&service)
     }
 
-    /// Whether a group of the service is reserved for a network with this address.
+    /// Returns whether any group of the service lists, in `clients`, a network that contains `ip`.
     pub(crate) fn reserve_for(&self, service: ServiceId, ip: IpAddr) -> bool {
         self.has_preferences
             && self
@@ -135,14 +141,15 @@ impl Groups {
                 .is_some_and(|it| it.listing(Some(ip), None).next().is_some())
     }
 
-    /// The group with this stick id.
+    /// Returns the group with this stick id, if it is still configured.
     pub(crate) fn of_stick(&self, id: StickId) -> Option<&Group> {
         let found = self.by_stick_id.binary_search_by_key(&id, |(id, _)| *id);
         found.ok().map(|at| &self.list[self.by_stick_id[at].1])
     }
 
-    /// The id to show for a stick id: that of its group in the configuration. If the group is not
-    /// configured any more, the stick id itself, or 4294967295 if another group has this id now.
+    /// Converts a stick id to the group id that operators see. If the group is no longer
+    /// configured, returns the stick id's own number, or 4294967295 if another group now has that
+    /// number.
     pub(crate) fn number_for(&self, id: StickId) -> GroupId {
         match self.of_stick(id) {
             Some(group) => group.id,
@@ -151,12 +158,12 @@ impl Groups {
         }
     }
 
-    /// The stick id for an id that [`Groups::number_for`] has returned.
+    /// Converts a group id back to a stick id. This is the inverse of [`Groups::number_for`].
     pub(crate) fn stick_id_for(&self, id: GroupId) -> StickId {
         self.get(id).map_or(StickId::same_as(id), |it| it.stick_id)
     }
 
-    /// The group with this id, if configured.
+    /// Returns the group with this id, if it is configured.
     pub fn get(&self, id: GroupId) -> Option<&Group> {
         self.list
             .binary_search_by_key(&id, |group| group.id)
@@ -167,7 +174,7 @@ impl Groups {
     /// Finds the group with this id, name, or `SERVICE/NAME`.
     ///
     /// # Errors
-    /// When there is none, or more than one with this name.
+    /// Fails if no group matches, or if several groups have this name.
     pub fn find(&self, wanted: &str) -> Result<&Group, String> {
         let id = wanted.parse().ok().map(GroupId);
         if let Some(group) = id.and_then(|id| self.get(id)) {
@@ -198,8 +205,9 @@ impl Groups {
         }
     }
 
-    /// Each group under one text that [`Groups::find`] takes. That is its full name if possible, as the number may
-    /// be another one in a later file.
+    /// Returns all groups, each keyed by a text that [`Groups::find`] accepts. The key is the
+    /// group's full name if that is unambiguous, and otherwise its number. Names are preferred
+    /// because a later configuration may renumber the groups.
     pub(crate) fn by_lasting_name(&self) -> HashMap<String, &Group> {
         let mut by_name = HashMap::<_, Vec<&Group>>::new();
         for group in self.iter() {
@@ -218,37 +226,38 @@ impl Groups {
         named.collect()
     }
 
-    /// [`Groups::find`] for an id. Any number counts, as for [`Groups::find_stick_id`].
+    /// Returns the id of the group that [`Groups::find`] finds. Also accepts a number that no
+    /// configured group has, because a removed group may still have sticks and connections.
     pub(crate) fn find_id(&self, wanted: &str) -> Result<GroupId, String> {
         let found = self.find(wanted).map(|it| it.id);
         found.or_else(|error| wanted.parse().map(GroupId).map_err(|_| error))
     }
 
-    /// [`Groups::find`] for a stick id. Any number counts: a group that has left the file may still have
-    /// sticks and connections.
+    /// Returns the stick id of the group that [`Groups::find`] finds. Also accepts a number that no
+    /// configured group has, because a removed group may still have sticks and connections.
     pub(crate) fn find_stick_id(&self, wanted: &str) -> Result<StickId, String> {
         let found = self.find(wanted).map(|it| it.stick_id);
         found.or_else(|error| wanted.parse().map(StickId).map_err(|_| error))
     }
 
-    /// Gives a group a `slow_start`.
+    /// Sets the `slow_start` duration of one group, for tests.
     #[cfg(test)]
     pub fn start_slowly(&mut self, id: GroupId, over: std::time::Duration) {
         let group = self.list.iter_mut().find(|group| group.id == id);
         group.expect("the group is there").slow_start = Some(over);
     }
 
-    /// All groups, in the order of their ids.
+    /// Iterates over all groups in the order of their ids.
     pub fn iter(&self) -> std::slice::Iter<'_, Group> {
         self.list.iter()
     }
 
-    /// The ports among these for which no group that is Up has a target.
+    /// Returns those of `ports` for which no Up group of the top-level service has a usable target.
     pub fn unserved(&self, ports: impl Iterator<Item = Port>) -> BTreeSet<Port> {
         self.unserved_in(ServiceId::UNNAMED, ports)
     }
 
-    /// The same for any service.
+    /// Returns those of `ports` for which no Up group of `service` has a usable target.
     pub(crate) fn unserved_in(
         &self,
         service: ServiceId,
@@ -267,7 +276,8 @@ impl Groups {
         missing.into_iter().collect()
     }
 
-    /// Keeps the operators' orders of another generation of the same configuration.
+    /// Takes over the drain, disable and enable orders from `before`, an earlier set of groups
+    /// built from the same configuration.
     pub fn keep_overrides_of(&mut self, before: &Groups) {
         for group in &mut self.list {
             if let Some(before) = before.get(group.id) {
@@ -277,7 +287,7 @@ impl Groups {
     }
 }
 
-/// `0 (alder), 1 (birch)`.
+/// Formats groups for an error message, such as `0 (alder), 1 (birch)`.
 fn list<'g>(groups: impl ExactSizeIterator<Item = &'g Group>) -> String {
     crate::util::listed(groups.map(Group::label), MAX_LISTED)
 }

@@ -1,5 +1,5 @@
-//! Recognises targets that are the proxy's own listeners. Connecting to one would be an endless
-//! loop.
+//! Recognises targets that are the proxy's own listeners. Connecting to such a target would create
+//! an endless loop.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -11,14 +11,15 @@ use crate::net::sys;
 #[derive(Debug)]
 pub struct OwnListeners {
     protocol: Protocol,
-    /// Those with ports of that protocol.
+    /// The services that listen on at least one port of `protocol`.
     services: Vec<Arc<ServiceSettings>>,
     /// The addresses of this host's interfaces.
     host: Vec<IpAddr>,
 }
 
 impl OwnListeners {
-    /// The listeners of a configuration, on the addresses that this host has now.
+    /// Collects the listeners that `config` has for `protocol`, and the addresses that this host
+    /// has now.
     pub(crate) fn new(config: &ProcessSettings, protocol: Protocol) -> OwnListeners {
         let host = sys::interface_addresses().unwrap_or_else(|error| {
             log::warn!("cannot list this host's addresses: {error}");
@@ -36,13 +37,13 @@ impl OwnListeners {
         }
     }
 
-    /// Whether connecting to `target` would reach one of them.
+    /// Returns whether connecting to `target` would reach one of this proxy's own listeners.
     pub fn contains(&self, target: SocketAddr) -> bool {
         self.services_at(target.ip())
             .any(|it| it.has_port(self.protocol, target.port()))
     }
 
-    /// Whether that is so for any port of this address.
+    /// Returns whether this proxy listens on any port of the address `ip`.
     pub(crate) fn has_address(&self, ip: IpAddr) -> bool {
         self.services_at(ip).next().is_some()
     }
@@ -55,7 +56,8 @@ impl OwnListeners {
                 let bound = listening.to_canonical();
                 let takes_family = bound.is_ipv4() == ip.is_ipv4()
                     || (listening.is_ipv6() && ip.is_ipv4() && !service.is_v6only());
-                // Connecting to the unspecified address reaches this host.
+                // An unspecified target address (`0.0.0.0` or `::`) matches too, because connecting
+                // to it reaches this host.
                 bound == ip
                     || (is_own && takes_family && (bound.is_unspecified() || ip.is_unspecified()))
             })

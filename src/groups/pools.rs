@@ -1,7 +1,8 @@
-//! The groups of a service, kept ready for new clients.
+//! Caches which groups of a service take new clients.
 //!
-//! A *pool* has the groups with the same entry in `clients`, or those without any. Its [`Lineup`] has those that
-//! take new clients by their statuses, and is made anew when a status has changed.
+//! A *pool* holds the groups that share an entry in their `clients` setting, or all groups without
+//! that setting. The pool's [`Lineup`] lists the groups whose status lets them take new clients.
+//! The lineup is rebuilt after any status changes.
 
 use std::borrow::Cow;
 use std::cmp::Reverse;
@@ -19,30 +20,34 @@ use super::{Group, Groups, PARTS, Status, StickId};
 use crate::config::{ClientPattern, Closeness, GroupId};
 use crate::util::clock::Millis;
 
-/// The groups of one service, by their indices in [`Groups`].
+/// The groups of one service, divided into pools by their `clients` setting. Groups are stored as
+/// indices into [`Groups`].
 #[derive(Debug, Default)]
 pub(crate) struct ServicePools {
     pub(super) all: Vec<usize>,
     pub for_anybody: Pool,
-    /// By the form of the entry, the closest first, and then by its text or address.
+    /// One pool for each entry of `clients`. The outer key is the entry's form, with the most
+    /// specific form first. The inner key is the entry's text or network address.
     reserved: BTreeMap<Form, HashMap<Vec<u8>, Pool>>,
 }
 
-/// What entries of `clients` have in common that can be found by one lookup.
+/// The shape of a `clients` entry: how specific it is, and which part of a client it matches. One
+/// hash lookup searches all entries of the same form.
 type Form = (Reverse<Closeness>, Part);
 
-/// What an entry is compared with.
+/// The part of a client's key or address that an entry of `clients` is compared with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 enum Part {
     Key,
-    /// So many bytes of the key.
+    /// The first bytes of the key, with their number.
     Start(usize),
     End(usize),
-    /// So many bits of the address.
+    /// The first bits of the client's address, with their number.
     Network(u8),
 }
 
-/// The family and the first bits of an address.
+/// Returns a lookup key for a network: one byte for the IP family, then the first `prefix` bits of
+/// `address`.
 fn network(address: IpAddr, prefix: u8) -> [u8; 17] {
     let bits = match address {
         IpAddr::V4(v4) => u128::from(v4.to_bits()) << 96,
@@ -98,7 +103,8 @@ impl ServicePools {
         }
     }
 
-    /// The pools that list a client with this address or this part of a first message, the closest first.
+    /// Returns the pools whose `clients` entry matches a client, the most specific entry first.
+    /// `address` is the client's address, and `key` is the key read from its first message.
     pub fn listing(
         &self,
         address: Option<IpAddr>,
@@ -120,36 +126,40 @@ impl ServicePools {
 
 #[derive(Debug, Default)]
 pub(crate) struct Pool {
-    /// The same in every generation.
+    /// A hash of the pool's `clients` entry, so the id stays the same across reloads.
     id: u64,
     groups: Vec<usize>,
     lineup: ArcSwap<Lineup>,
-    /// Only for a pool with many members.
+    /// The tree that ranks the pool's groups by load. It is built on first use, and only for a pool
+    /// with many groups.
     ranking: Mutex<Option<Box<Ranking>>>,
 }
 
-/// The groups of a pool that take new clients, unless they are full or have just failed.
+/// A cached list of the groups of a pool that take new clients. Callers must still skip groups that
+/// are full or have just failed a connect.
 #[derive(Debug, Default)]
 pub(crate) struct Lineup {
     version: u64,
-    /// Whether any group of the pool is Up, member or not.
+    /// Whether any group of the pool is Up, even a group that is not in `members`.
     pub has_up: bool,
-    /// In the order of their ids.
+    /// The groups that take new clients, sorted by group id.
     pub members: Vec<Member>,
-    /// Those in their slow start, and when the first of these ends.
+    /// The members that are in their slow start. `ends_at` is the time at which the first of these
+    /// slow starts ends.
     pub starting: Vec<Member>,
     ends_at: Option<Millis>,
-    /// The sum of all members' `parts`.
+    /// The sum of all members' full weights, in the unit of [`Group::parts`].
     pub parts: u64,
 }
 
-/// What the hash needs of a group, so that the group itself need not be read.
+/// One group in a [`Lineup`]. It copies the ids and the weight, so that balancing by hash need not
+/// read the group itself.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Member {
     place: usize,
     pub id: GroupId,
     pub stick_id: StickId,
-    /// [`Group::parts`] after a slow start.
+    /// The group's full weight, as [`Group::parts`] returns it outside a slow start.
     pub parts: u64,
 }
 
@@ -158,7 +168,9 @@ impl Pool {
         &groups.list[self.groups[member.place]]
     }
 
-    /// `narrow` gets the groups that are Up, and keeps the members.
+    /// Returns the pool's groups that take new clients, and rebuilds the cached list if it is
+    /// outdated. `narrow` receives the groups that are Up, and removes those that must not get new
+    /// clients.
     pub fn lineup(
         &self,
         groups: &Groups,
@@ -200,7 +212,8 @@ impl Pool {
         Guard::from_inner(lineup)
     }
 
-    /// The member with the least load among those that are accepted.
+    /// Returns the least loaded group of `lineup` for which `accepts` returns true. The load is
+    /// compared by `measure`.
     pub fn least<'g>(
         &self,
         groups: &'g Groups,

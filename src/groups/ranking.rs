@@ -1,7 +1,8 @@
-//! Finds the group with the least load among thousands: a tournament tree.
+//! Finds the least loaded group among thousands, using a tournament tree.
 //!
-//! The tree may have too low a load for a group, but never too high a one. So only a load that falls has to be
-//! reported to it. One that has risen is corrected when its group would win.
+//! The load that the tree stores for a group may be too low, but is never too high. So the tree
+//! must be notified only when a load falls. A load that has risen is corrected when its group would
+//! win a search.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -9,19 +10,21 @@ use std::sync::{Arc, Mutex, PoisonError};
 use crossbeam_utils::atomic::AtomicCell;
 
 use super::Group;
-use super::changes::Lighter;
+use super::changes::FallenLoads;
 
-/// What groups are ranked by, each for its weight.
+/// The quantity by which groups are ranked for a new client. It is scaled by each group's weight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Measure {
     Sticks,
     ConnectionsThenSticks,
-    /// Stride scheduling (Waldspurger and Weihl, 1995): a group's next turn comes 1/weight after its last one.
+    /// Weighted round-robin by stride scheduling (Waldspurger and Weihl, 1995): a group's next turn
+    /// comes 1/weight after its last turn, in virtual time.
     Turns,
     ConnectionsThenTurns,
 }
 
-/// Two loads, and the group's place in its pool. The least wins.
+/// A group's sort key: primary load, secondary load, and the group's index in its pool. The lowest
+/// rank is chosen.
 type Rank = (f64, f64, usize);
 
 const OUT: Rank = (f64::INFINITY, 0.0, 0);
@@ -29,17 +32,20 @@ const OUT: Rank = (f64::INFINITY, 0.0, 0);
 #[derive(Debug)]
 pub(super) struct Ranking {
     pub measure: Measure,
-    /// The `status_version` of its members.
+    /// The value of `status_version` at which the ranking's members were last set.
     pub version: u64,
     tree: Tree,
-    lighter: Lighter,
-    /// The time of the last turn. A group that was out goes on from here, and does not catch up.
+    fallen_loads: FallenLoads,
+    /// The virtual time of the latest round-robin turn of any group. A group that returns after an
+    /// outage continues from this time, so it does not make up for missed turns.
     last_turn: f64,
-    /// That of each group, by its place.
+    /// The virtual time of each group's last round-robin turn, indexed by the group's position in
+    /// the pool.
     last_turns: Vec<Arc<AtomicCell<f64>>>,
 }
 
-/// The time of a group's last turn in each of its pools, as each pool has its own pace. It outlives a reload.
+/// The virtual time of one group's last round-robin turn, keyed by pool id, because virtual time
+/// advances separately in each pool. These times outlive a reload.
 #[derive(Debug, Default)]
 pub(super) struct LastTurns(Mutex<HashMap<u64, Arc<AtomicCell<f64>>>>);
 
@@ -51,12 +57,14 @@ fn last_turn_in(pool: u64, group: &Group) -> Arc<AtomicCell<f64>> {
         .lock()
         .unwrap_or_else(PoisonError::into_inner);
     if turns.len() > group.settings.clients.len() + 1 {
-        turns.clear(); // some are of pools that it has left
+        // Start afresh, because some entries belong to pools that the group has left.
+        turns.clear();
     }
     Arc::clone(turns.entry(pool).or_default())
 }
 
-/// Node 1 is the root, and has the least of nodes 2 and 3. The second half has the groups.
+/// A binary tree stored in an array. Node 1 is the root, and node `n` holds the lower rank of nodes
+/// `2n` and `2n + 1`. The second half of the array holds the leaves, one for each group.
 #[derive(Debug)]
 struct Tree(Vec<Rank>);
 
@@ -79,7 +87,9 @@ impl Tree {
         }
     }
 
-    /// Lowers `best` to the least accepted rank below a node, and corrects the ranks that it meets.
+    /// Searches the subtree at `node` for an accepted group with a rank below `best`, and stores
+    /// the lowest such rank in `best`. `look` returns a group's current rank and whether the group
+    /// is accepted. Outdated ranks are corrected on the way.
     fn search(&mut self, node: usize, best: &mut Rank, look: &impl Fn(usize) -> (Rank, bool)) {
         if self.0[node] >= *best {
             return;
@@ -106,7 +116,8 @@ impl Measure {
             Measure::Sticks => (0, counters.sticks() as f64 / weight),
             Measure::ConnectionsThenSticks => (counters.load(), counters.sticks() as f64 / weight),
             Measure::Turns | Measure::ConnectionsThenTurns => {
-                // The first turns are spread out, so that those of a heavy group fall between the others.
+                // Stagger the groups' first turns, so that the turns of a group with a high weight
+                // fall between those of the other groups.
                 let last = last_turns[place].load();
                 let stride = if last > 0.0 {
                     1.0
@@ -128,26 +139,27 @@ impl Measure {
 }
 
 impl Ranking {
-    /// For the groups of a pool. None is a member yet.
+    /// Creates a ranking for the groups of a pool. No group can be chosen until `set_members` is
+    /// called.
     pub fn new<'g>(
         pool: u64,
         measure: Measure,
         groups: impl ExactSizeIterator<Item = &'g Group>,
     ) -> Ranking {
-        let (lighter, tree) = (
-            Lighter::new(groups.len()),
+        let (fallen_loads, tree) = (
+            FallenLoads::new(groups.len()),
             Tree(vec![OUT; 2 * groups.len()]),
         );
         let mut last_turns = Vec::new();
         for (place, group @ Group { counters, .. }) in groups.enumerate() {
             if matches!(measure, Measure::Sticks | Measure::ConnectionsThenSticks) {
-                counters.stick_watchers.add(&lighter, place);
+                counters.stick_watchers.add(&fallen_loads, place);
             }
             if matches!(
                 measure,
                 Measure::ConnectionsThenSticks | Measure::ConnectionsThenTurns
             ) {
-                counters.connection_watchers.add(&lighter, place);
+                counters.connection_watchers.add(&fallen_loads, place);
             }
             last_turns.push(last_turn_in(pool, group));
         }
@@ -155,13 +167,14 @@ impl Ranking {
             measure,
             version: 0,
             tree,
-            lighter,
+            fallen_loads,
             last_turn: last_turns.iter().map(|it| it.load()).fold(0.0, f64::max),
             last_turns,
         }
     }
 
-    /// Only the groups at these places take part.
+    /// Rebuilds the tree so that only `members` can be chosen. Each member comes with its index in
+    /// the pool.
     pub fn set_members<'g>(
         &mut self,
         version: u64,
@@ -176,7 +189,8 @@ impl Ranking {
         (1..leaves).rev().for_each(|node| self.tree.update(node));
     }
 
-    /// The best member that is accepted; it has its turn. `group` returns the one at a place.
+    /// Returns the lowest-ranked member for which `accepts` returns true. With round-robin, this
+    /// uses up the member's turn. `group` maps an index in the pool to its group.
     pub fn choose<'g>(
         &mut self,
         group: impl Fn(usize) -> &'g Group,
@@ -184,7 +198,7 @@ impl Ranking {
     ) -> Option<&'g Group> {
         let (measure, leaves) = (self.measure, self.tree.leaves());
         let rank = |place| measure.rank(group(place), place, &self.last_turns);
-        self.lighter.take(|place| {
+        self.fallen_loads.take(|place| {
             if self.tree.0[leaves + place] != OUT {
                 self.tree.set(place, rank(place));
             }

@@ -1,14 +1,15 @@
-//! What a service uses of the limits that all services share. It outlives reloads.
+//! Counts one service's connections and UDP sessions, for the limits that all services share. The
+//! counts outlive reloads.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 #[derive(Debug, Default)]
 pub(crate) struct ServiceLoad {
-    /// Connections and UDP sessions.
+    /// The number of the service's open TCP connections and UDP sessions.
     pub open: AtomicUsize,
-    /// Its UDP sessions, by their rank.
+    /// The number of the service's UDP sessions of each rank: unanswered, answered and long-lived.
     pub udp: [AtomicUsize; 3],
-    /// A worker waits until it is below `max_service_connections`.
+    /// Whether a worker is waiting for the service to drop below `max_service_connections`.
     pub is_awaited: AtomicBool,
 }
 

@@ -1,44 +1,44 @@
-//! The connections that a group may have at once (`groups.N.max_connections`), and the queue for
-//! them.
+//! Limits a group's simultaneous connections (`groups.N.max_connections`), and queues the excess.
 //!
-//! Each connection takes a slot. If none is free, it waits in the group's queue, which serves the
-//! workers' connections in the order of their arrival: a released slot passes directly to the first
-//! one. The caller must notify the connection that is returned. Without `max_connections` there are
-//! no slots.
+//! Each connection takes a slot. If no slot is free, the connection waits in the group's queue,
+//! which all workers share. A released slot passes directly to the connection that has waited
+//! longest. Methods that pass on a slot return that connection, and the caller must notify it.
+//! Without `max_connections`, connections take no slots.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// Connections that may wait for a slot of one group.
+/// The maximum number of connections that may wait for a slot of one group.
 pub const MAX_QUEUED: usize = 1024;
 
 /// A connection that waits for a slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Waiter {
-    /// Its worker.
+    /// The index of the worker that owns the connection.
     pub worker: usize,
-    /// Its token there.
+    /// The token that identifies the connection within its worker.
     pub token: u64,
 }
 
 /// The result of a request for a slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SlotResult {
-    /// The group has no limit.
+    /// The group has no `max_connections`, so the connection needs no slot.
     NotNeeded,
-    /// The connection has a slot, and must release it.
+    /// The connection has got a slot, and must release the slot when it ends.
     Taken,
-    /// The connection waits in the queue.
+    /// No slot is free, so the connection now waits in the queue.
     Queued,
-    /// The queue is full.
+    /// No slot is free and the queue is full, so the connection was not queued.
     QueueFull,
 }
 
-/// The slots of one group.
+/// The slots that enforce one group's `max_connections`, and the queue of waiting connections.
 #[derive(Debug, Default)]
 pub struct Slots {
-    /// Copies of the state, to be read without the lock. Zero: no limit.
+    /// The limit, or 0 if there is none. Like `taken` and `queued`, it is copied from `state` so
+    /// that it can be read without the lock.
     max: AtomicU64,
     taken: AtomicU64,
     queued: AtomicU64,
@@ -48,7 +48,8 @@ pub struct Slots {
 #[derive(Debug, Default)]
 struct SlotState {
     max: Option<u64>,
-    /// Exceeds `max` if that was lowered below the open connections.
+    /// The number of slots in use. It exceeds `max` if the limit was lowered below the number of
+    /// open connections.
     taken: u64,
     queue: VecDeque<Waiter>,
 }
@@ -58,7 +59,8 @@ impl SlotState {
         self.max.is_none_or(|max| self.taken < max)
     }
 
-    /// Gives a free slot to the first connection in the queue.
+    /// Gives a free slot to the first connection in the queue, and returns that connection. Returns
+    /// `None` if no slot is free or the queue is empty.
     fn serve_next(&mut self) -> Option<Waiter> {
         if !self.has_room() {
             return None;
@@ -70,7 +72,7 @@ impl SlotState {
 }
 
 impl Slots {
-    /// Takes a slot, or joins the queue.
+    /// Takes a slot for `waiter`, or puts `waiter` into the queue if no slot is free.
     pub fn request(&self, waiter: Waiter) -> SlotResult {
         if self.max.load(Ordering::Relaxed) == 0 {
             return SlotResult::NotNeeded;
@@ -92,14 +94,15 @@ impl Slots {
         result
     }
 
-    /// Counts a connection that the group has already, whatever the limit.
+    /// Takes a slot for a connection that is already open, even if that exceeds the limit.
     pub fn count_existing(&self) {
         let mut state = self.lock();
         state.taken += 1;
         self.publish(&state);
     }
 
-    /// Releases a slot. Returns the connection that has it now.
+    /// Releases a slot. Returns the waiting connection that gets the slot, which the caller must
+    /// notify.
     #[must_use]
     pub fn release(&self) -> Option<Waiter> {
         let mut state = self.lock();
@@ -110,8 +113,8 @@ impl Slots {
         next
     }
 
-    /// Leaves the queue. False: it was not there any more, so it has a slot and is about to be
-    /// notified.
+    /// Removes `waiter` from the queue. Returns `false` if it was no longer queued, which means
+    /// that it has got a slot and is about to be notified.
     pub fn leave_queue(&self, waiter: Waiter) -> bool {
         let mut state = self.lock();
         let at = state.queue.iter().position(|&other| other == waiter);
@@ -122,13 +125,14 @@ impl Slots {
         at.is_some()
     }
 
-    /// How many connections are before this one in the queue, if it is there.
+    /// Returns how many connections are ahead of `waiter` in the queue, or `None` if it is not
+    /// queued.
     pub fn place_of(&self, waiter: Waiter) -> Option<usize> {
         self.lock().queue.iter().position(|&other| other == waiter)
     }
 
-    /// Changes the limit. Connections beyond it stay open. Returns the waiting ones that have a
-    /// slot now.
+    /// Changes the limit; open connections beyond the new limit stay open. Returns the waiting
+    /// connections that get a slot as a result, which the caller must notify.
     #[must_use]
     pub fn set_max(&self, max: Option<u64>) -> Vec<Waiter> {
         let mut state = self.lock();
@@ -138,17 +142,17 @@ impl Slots {
         served
     }
 
-    /// Whether a connection would get a slot at once.
+    /// Returns whether a new connection would get a slot without waiting.
     pub fn has_room(&self) -> bool {
         self.free() > 0
     }
 
-    /// Slots that are taken.
+    /// Returns the number of slots in use.
     pub fn taken(&self) -> u64 {
         self.taken.load(Ordering::Relaxed)
     }
 
-    /// Slots that are free; `u64::MAX` without a limit.
+    /// Returns the number of free slots, or `u64::MAX` if there is no limit.
     pub fn free(&self) -> u64 {
         match self.max.load(Ordering::Relaxed) {
             0 => u64::MAX,
@@ -156,7 +160,7 @@ impl Slots {
         }
     }
 
-    /// Connections in the queue.
+    /// Returns the number of connections that wait for a slot.
     pub fn queued(&self) -> u64 {
         self.queued.load(Ordering::Relaxed)
     }
@@ -302,7 +306,8 @@ mod tests {
         let slots = slots(MAX);
         let (have, most) = (AtomicU64::new(0), AtomicU64::new(0));
         let (notified, served) = (Mutex::new(Vec::new()), Mutex::new(Vec::new()));
-        // A connection with a slot. The next one is notified, as a worker would be.
+        // Simulates a connection that has a slot. On release it notifies the next waiting
+        // connection, as a worker would.
         let connect = |token: u64| {
             let now = have.fetch_add(1, Ordering::SeqCst) + 1;
             most.fetch_max(now, Ordering::SeqCst);

@@ -1,4 +1,5 @@
-//! Whether a group takes clients, and who decides that.
+//! A group's status (Up, Draining or Disabled), as set by health checks, the cluster or an
+//! operator.
 
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -11,25 +12,26 @@ use super::{TargetState, Targets};
 use crate::config::TargetAddr;
 use crate::util::clock::Millis;
 
-/// Which clients a group serves.
-// From least to most severe.
+/// The status of a group, which decides which clients it serves.
+// The variants are ordered from least to most severe, so `max` picks the most severe status.
 #[derive(
     Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize,
 )]
 #[cfg_attr(test, derive(utoipa::ToSchema), schema(as = GroupStatus))]
 #[repr(u8)]
 pub enum Status {
-    /// Takes new keys.
+    /// The group serves its clients and takes new clients.
     Up = 0,
-    /// Serves the keys that it has, but takes no new ones.
+    /// The group serves the clients that it has, but takes no new clients.
     Draining = 1,
-    /// Serves no keys. Its keys get another group at their next connection.
+    /// The group serves no clients. Its clients get another group at their next connection.
     Disabled = 2,
 }
 
 impl Status {
-    /// Whether failing health checks alone keep a group from getting new clients. `intended` is what the
-    /// files and operators say, on each node that counts.
+    /// Returns whether failing health checks are the only reason why a group gets no new clients.
+    /// `checked` is the status from the checks. `intended` has the status from configuration and
+    /// operators, for each node to consider.
     pub(crate) fn is_out_by_checks(
         checked: Status,
         intended: impl IntoIterator<Item = Status>,
@@ -37,7 +39,7 @@ impl Status {
         checked != Status::Up && intended.into_iter().all(|it| it == Status::Up)
     }
 
-    /// Whether the group serves the keys that it has.
+    /// Returns whether a group with this status still serves its known clients.
     pub fn is_usable(self) -> bool {
         self != Status::Disabled
     }
@@ -61,8 +63,9 @@ impl std::fmt::Display for Status {
     }
 }
 
-/// Whether a server has passed its checks since they, or its address, were new.
-// Of several checks, the last in this order counts.
+/// Whether a server has passed its first health check. The state starts anew when a check or the
+/// server's address is new.
+// If a group has several checks, the variant that comes last in this list applies.
 #[derive(
     Clone,
     Copy,
@@ -77,42 +80,43 @@ impl std::fmt::Display for Status {
 )]
 #[repr(u8)]
 pub(crate) enum FirstCheck {
-    /// It has passed once, or has no check.
+    /// The server has passed at least once, or has no check.
     #[default]
     Passed,
-    /// The first result is expected in a moment.
+    /// The first check is running, and its result is expected in a moment.
     Running,
-    /// The first result takes longer.
+    /// The first check is still running, and is taking longer than a check usually does.
     Slow,
-    /// It has results, and has never passed.
+    /// The server has been checked, but has never passed.
     Failed,
 }
 
 impl FirstCheck {
     const ALL: [FirstCheck; 4] = [Self::Passed, Self::Running, Self::Slow, Self::Failed];
 
-    /// Whether there is no result yet.
+    /// Returns whether the first check has no result yet.
     pub fn is_pending(self) -> bool {
         matches!(self, FirstCheck::Running | FirstCheck::Slow)
     }
 }
 
-/// A status with its reason, set by the health checks or the cluster. Every worker reads the status
-/// for each connection, without a lock.
+/// A group's status with its reason, as set by the health checks or by the cluster. Workers read
+/// the status for each connection, without a lock.
 #[derive(Debug)]
 pub struct SharedStatus {
-    /// A copy of the status in `with_reason`.
+    /// A copy of the status in `with_reason`, which can be read without the lock.
     status: AtomicU8,
     with_reason: Mutex<(Status, Arc<str>)>,
     first_check: AtomicU8,
-    /// In [`Millis`]; zero: the host answers.
+    /// The time since which checks have had no response from the server's host, in [`Millis`]. It
+    /// is 0 while the host responds.
     unreachable_since_ms: AtomicU64,
     failed_checks: ArcSwapOption<FailedChecks>,
     targets: ArcSwapOption<Targets>,
 }
 
 impl SharedStatus {
-    /// A status with its reason.
+    /// Creates a shared status with this initial status and reason.
     pub fn new(status: Status, reason: &str) -> SharedStatus {
         SharedStatus {
             status: AtomicU8::new(status as u8),
@@ -124,22 +128,22 @@ impl SharedStatus {
         }
     }
 
-    /// Up, without a reason.
+    /// Creates a shared status that is Up, with an empty reason.
     pub fn up() -> SharedStatus {
         SharedStatus::new(Status::Up, "")
     }
 
-    /// The present status.
+    /// Returns the current status, without taking a lock.
     pub fn status(&self) -> Status {
         Status::from_byte(self.status.load(Ordering::Acquire))
     }
 
-    /// The present status and its reason, which is empty for Up.
+    /// Returns the current status and its reason. The reason is empty for Up.
     pub fn with_reason(&self) -> (Status, Arc<str>) {
         self.lock().clone()
     }
 
-    /// Changes the status.
+    /// Replaces the status and its reason.
     pub fn set(&self, status: Status, reason: &str) {
         let mut with_reason = self.lock();
         *with_reason = (status, Arc::from(reason));
@@ -149,7 +153,8 @@ impl SharedStatus {
         );
     }
 
-    /// By this node's own checks.
+    /// Returns whether the server has passed its first check on this node. Other nodes' results are
+    /// not considered.
     pub(crate) fn first_check(&self) -> FirstCheck {
         FirstCheck::ALL[usize::from(self.first_check.load(Ordering::Acquire))]
     }
@@ -161,7 +166,8 @@ impl SharedStatus {
         );
     }
 
-    /// Since when a check has had no sign of the server's host, not even a refusal.
+    /// Returns the time since which a check has had no response from the server's host, not even a
+    /// refusal.
     pub(crate) fn unreachable_since(&self) -> Option<Millis> {
         let since = self.unreachable_since_ms.load(Ordering::Relaxed);
         (since != 0).then_some(Millis(since))
@@ -172,7 +178,8 @@ impl SharedStatus {
         self.unreachable_since_ms.store(since, Ordering::Relaxed);
     }
 
-    /// By this node's own checks, whatever the verdict is.
+    /// Returns a summary of the group's checks whose last run on this node failed. This ignores the
+    /// `fall` threshold and the votes of other nodes.
     pub(crate) fn failed_checks(&self) -> Option<FailedChecks> {
         self.failed_checks.load().as_deref().copied()
     }
@@ -181,7 +188,8 @@ impl SharedStatus {
         self.failed_checks.store(failed.map(Arc::new));
     }
 
-    /// The group's UDP target with this address, or else its first one on the same host.
+    /// Returns the state of the group's UDP target with this address, or else of its first UDP
+    /// target on the same host.
     pub(crate) fn udp_target_at(&self, address: &TargetAddr) -> Option<Arc<TargetState>> {
         Some(Arc::clone(
             &self.targets.load().as_ref()?.udp_at(address)?.state,
@@ -199,16 +207,16 @@ impl SharedStatus {
     }
 }
 
-/// The status that an operator has ordered for a group, if any: Draining and Disabled add to the
-/// configuration, Up overrides it.
+/// The status that an operator has ordered for a group, if any. Draining and Disabled apply unless
+/// the configured status is more severe. Up overrides the configured status.
 #[derive(Debug)]
 pub struct StatusOverride(AtomicU8);
 
-/// The byte that means: no override.
+/// The value that a `StatusOverride` stores while no status is ordered.
 const NO_OVERRIDE: u8 = u8::MAX;
 
 impl StatusOverride {
-    /// The ordered status.
+    /// Returns the ordered status, or `None` if there is no order.
     pub fn get(&self) -> Option<Status> {
         match self.0.load(Ordering::Acquire) {
             NO_OVERRIDE => None,
@@ -216,7 +224,7 @@ impl StatusOverride {
         }
     }
 
-    /// Changes the override; `None` removes it.
+    /// Sets the ordered status. `None` removes the order.
     pub fn set(&self, status: Option<Status>) {
         let byte = status.map_or(NO_OVERRIDE, |status| status as u8);
         note_change(self.0.swap(byte, Ordering::Release), byte);
@@ -237,11 +245,12 @@ impl Default for StatusOverride {
     }
 }
 
-/// The reason for a status that a check with `rise = "manual"` has ordered.
+/// The reason shown for a group that a check with `rise = "manual"` keeps out.
 pub(crate) const HOLD_REASON: &str =
     "stays out until tcpffee enable, as a health check with rise = \"manual\" has failed";
 
-/// The reason for a status that an operator has ordered; `is_lasting`: with `--keep`.
+/// Returns the reason shown for a status that an operator has ordered. `is_lasting` is true if the
+/// order was given with `--keep`.
 pub fn override_reason(status: Status, is_lasting: bool) -> &'static str {
     match (status, is_lasting) {
         (Status::Up, _) => "enabled by an operator (tcpffee enable)",

@@ -1,4 +1,4 @@
-//! The id by which the stick table knows a group.
+//! The id that identifies a group in the stick table.
 
 use std::fmt;
 
@@ -6,20 +6,23 @@ use serde::{Deserialize, Serialize};
 
 use crate::config::GroupId;
 
-/// A group in the stick table, in its files and in the logs of a cluster.
+/// Identifies a group in the stick table, in the table's files, and in a cluster's Raft logs.
 ///
-/// It is the [`GroupId`] that the group had when it got its first client, and stays when a file renumbers
-/// the group (see [`saved_groups`](super::saved_groups)). [`Groups`](super::Groups) converts between them.
+/// A stick id is the [`GroupId`] that the group had when it got its first client. It stays the same
+/// when the configuration renumbers the group (see [`saved_groups`](super::saved_groups)).
+/// [`Groups`](super::Groups) converts between the two kinds of id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub(crate) struct StickId(pub u32);
 
 impl StickId {
-    /// That of a group which has never been renumbered.
+    /// Returns the stick id with the same number as `id`. That is the stick id of a group that has
+    /// never been renumbered.
     pub fn same_as(id: GroupId) -> StickId {
         StickId(id.0)
     }
 
-    /// The id to show if no file tells the group's number.
+    /// Returns the group id with the same number. It is shown for a group whose configured number
+    /// is not known.
     pub fn as_number(self) -> GroupId {
         GroupId(self.0)
     }

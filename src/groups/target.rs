@@ -1,4 +1,4 @@
-//! The servers that a group's connections go to.
+//! A target: the server address to which a group sends the connections of a listened port.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -11,13 +11,13 @@ use crate::config::{GroupId, TargetAddr, UnixPath};
 use crate::net::address::Endpoint;
 use crate::util::clock::Millis;
 
-/// One target of a group, with the address that it has in this generation. When a name gets another
-/// address, a new generation begins.
+/// One target of a group, with its resolved addresses. A `Target` never changes: when its host name
+/// resolves differently, the groups are rebuilt with a new `Target`.
 #[derive(Clone, Debug)]
 pub struct Target {
-    /// As written in the portmap.
+    /// The target's address or host name as written in the portmap.
     pub configured: TargetAddr,
-    /// Counts that outlive the generation.
+    /// The target's counts and failure history, which outlive a reload.
     pub state: Arc<TargetState>,
     location: Location,
 }
@@ -25,7 +25,7 @@ pub struct Target {
 #[derive(Clone, Debug, PartialEq)]
 enum Location {
     At(SocketAddr),
-    /// The addresses of a name that has several.
+    /// The target's host name resolves to these addresses, of which there are at least two.
     AtOneOf(Arc<[SocketAddr]>),
     AtUnix(UnixPath),
     Unresolved,
@@ -33,7 +33,8 @@ enum Location {
 }
 
 impl Target {
-    /// A target at any of these addresses. Without one, its name is not resolved yet.
+    /// Creates a target that can be reached at any of the `addresses`. An empty slice means that
+    /// the target's host name is not resolved yet.
     pub fn new(state: Arc<TargetState>, addresses: &[SocketAddr]) -> Target {
         let addresses = in_common_order(addresses);
         if let Some(name) = &state.name {
@@ -50,7 +51,7 @@ impl Target {
         }
     }
 
-    /// A target that is a Unix socket.
+    /// Creates a target that is a Unix socket.
     pub fn unix(state: Arc<TargetState>, path: UnixPath) -> Target {
         Target {
             location: Location::AtUnix(path),
@@ -58,13 +59,14 @@ impl Target {
         }
     }
 
-    /// A target at a fixed address, with counts of its own.
+    /// Creates a target at a fixed address, with fresh counts that it shares with no other target.
     pub fn fixed(group: GroupId, address: SocketAddr) -> Target {
         let state = TargetState::new(group, TargetAddr::Socket(address), None);
         Target::new(Arc::new(state), &[address])
     }
 
-    /// A target that is one of this proxy's own listeners, and is never connected to.
+    /// Creates a target that is one of this proxy's own listeners. Such a target is never connected
+    /// to.
     pub fn own_listener(state: Arc<TargetState>) -> Target {
         Target {
             location: Location::OwnListener,
@@ -72,7 +74,7 @@ impl Target {
         }
     }
 
-    /// The target at another port of the same host.
+    /// Returns a target on the same host as `self`, with the port and the counts of `state`.
     pub(super) fn with_state(&self, state: Arc<TargetState>) -> Target {
         let moved =
             |&address: &SocketAddr| super::with_port(address, state.configured.port().unwrap_or(0));
@@ -94,7 +96,8 @@ impl Target {
         Arc::ptr_eq(&self.state, &other.state) && self.location == other.location
     }
 
-    /// What new connections are made to first.
+    /// Returns the address or Unix socket that new connections try first. Returns `None` if the
+    /// target is unresolved, or is this proxy itself.
     pub fn endpoint(&self) -> Option<Endpoint> {
         match &self.location {
             Location::AtUnix(path) => Some(Endpoint::Unix(path.clone())),
@@ -102,12 +105,14 @@ impl Target {
         }
     }
 
-    /// Whether it can be connected to.
+    /// Returns whether the target can be connected to: it is resolved, and is not this proxy
+    /// itself.
     pub fn has_endpoint(&self) -> bool {
         !matches!(self.location, Location::Unresolved | Location::OwnListener)
     }
 
-    /// The address that new connections try first, among those that `suit`.
+    /// Returns the address that a new connection should try first, among the target's addresses
+    /// that `suits` accepts.
     pub fn first(&self, suits: impl Fn(SocketAddr) -> bool) -> Option<SocketAddr> {
         match (self.addresses(), &self.state.name) {
             (several @ [_, _, ..], Some(name)) => name.first(several, suits),
@@ -115,29 +120,33 @@ impl Target {
         }
     }
 
-    /// These addresses failed while another one answered: new connections, to any port of the name,
-    /// try them last.
+    /// Makes new connections to any port of the target's host name try the `failed` addresses last.
+    /// Call this when they failed while another address worked.
     pub fn avoid(&self, failed: &[IpAddr]) {
         self.state.avoid(failed);
     }
 
-    /// How its group uses the addresses of its name.
+    /// Returns the group's record of the addresses of the target's host name, or `None` if the
+    /// target has no host name.
     pub(super) fn name(&self) -> Option<&NameAddresses> {
         self.state.name.as_deref()
     }
 
-    /// The address at which a client has open connections to the name, with the port of the first
-    /// one.
+    /// Returns the address of the target's host name to which `client` has open connections, with
+    /// the port of its first connection.
     pub fn session_of(&self, client: IpAddr) -> Option<SocketAddr> {
         self.state.name.as_ref()?.of_client(client)
     }
 
-    /// Registers a client's open connection, so that its next ones go to the same address. A target
-    /// without a name needs no claim. `left`: the address of the client's other connections, if it
-    /// is given up for this one.
+    /// Registers an open connection from `client` to `address`, so that the client's next
+    /// connections go to the same address while the returned guard lives. Returns `Ok(None)` for a
+    /// target without a host name, which has only one address.
+    ///
+    /// `left` is the address of the client's other connections, if the client gives up that address
+    /// in favour of `address`.
     ///
     /// # Errors
-    /// The client has connections open at this other address.
+    /// Returns the other address to which the client already has open connections.
     pub fn claim(
         &self,
         client: IpAddr,
@@ -153,7 +162,8 @@ impl Target {
             .map_err(|elsewhere| SocketAddr::new(elsewhere, address.port()))
     }
 
-    /// The address to try after `failed`, among those that `suit`.
+    /// Returns the next address to try after `failed`, among the target's addresses that `suits`
+    /// accepts.
     pub fn next_after(
         &self,
         failed: SocketAddr,
@@ -166,7 +176,7 @@ impl Target {
         in_turn.copied().find(|&address| suits(address))
     }
 
-    /// The port of its addresses; `None` for a Unix socket.
+    /// Returns the server's port, or `None` for a Unix socket.
     pub fn port(&self) -> Option<u16> {
         match self.configured {
             TargetAddr::Socket(address) => Some(address.port()),
@@ -175,7 +185,8 @@ impl Target {
         }
     }
 
-    /// Its addresses, in an order that does not depend on the look-up; empty for a Unix socket.
+    /// Returns the target's resolved addresses, sorted so that their order does not depend on the
+    /// name server. The slice is empty for a Unix socket.
     pub fn addresses(&self) -> &[SocketAddr] {
         match &self.location {
             Location::At(address) => std::slice::from_ref(address),
@@ -184,31 +195,34 @@ impl Target {
         }
     }
 
-    /// Whether it is one of this proxy's own listeners.
+    /// Returns whether the target is one of this proxy's own listeners.
     pub fn is_own_listener(&self) -> bool {
         matches!(self.location, Location::OwnListener)
     }
 }
 
-/// What client connections have shown about one target of a group.
+/// The failed connects and UDP replies that clients have seen at one target of a group. This state
+/// outlives a reload.
 #[derive(Debug)]
 pub struct TargetState {
-    /// The group.
+    /// The group that the target belongs to.
     pub group: GroupId,
-    /// The target, as written in the portmap.
+    /// The target's address or host name as written in the portmap.
     pub configured: TargetAddr,
     failed_connects: AtomicU64,
-    /// In [`Millis`]; zero: never.
+    /// When a connect to the target last failed, in [`Millis`], or 0 if none has failed.
     failed_at_ms: AtomicU64,
     is_reported: AtomicBool,
     pub(super) failure: LastFailure,
     pub(crate) udp: UdpHistory,
-    /// The addresses of its host name, shared by all ports.
+    /// The addresses of the target's host name, shared by all ports of the group. `None` if the
+    /// target has no host name.
     name: Option<Arc<NameAddresses>>,
 }
 
 impl TargetState {
-    /// `name`: the addresses of its host name in this group, if it has one.
+    /// Creates the state of a target without any failures. `name` holds the group's addresses for
+    /// the target's host name, if the target has a host name.
     pub fn new(
         group: GroupId,
         configured: TargetAddr,
@@ -226,12 +240,14 @@ impl TargetState {
         }
     }
 
-    /// A new state for another port of the same host.
-    pub(super) fn beside(&self, configured: TargetAddr) -> TargetState {
+    /// Creates a fresh state for another port of the same host. Both states share the host name's
+    /// addresses.
+    pub(super) fn for_other_port(&self, configured: TargetAddr) -> TargetState {
         TargetState::new(self.group, configured, self.name.clone())
     }
 
-    /// Its name has these addresses now. One that it loses and gets again counts as new.
+    /// Forgets the addresses of the target's host name that are not in `listed`, unless `listed` is
+    /// empty. A forgotten address that returns is treated as new.
     pub(crate) fn note_listed(&self, listed: &[SocketAddr]) {
         if let Some(name) = &self.name
             && !listed.is_empty()
@@ -240,50 +256,54 @@ impl TargetState {
         }
     }
 
-    /// See [`Target::avoid`].
+    /// Makes new connections try the `failed` addresses of the target's host name last. See
+    /// [`Target::avoid`].
     pub(crate) fn avoid(&self, failed: &[IpAddr]) {
         if let Some(name) = &self.name {
             name.avoid(failed);
         }
     }
 
-    /// Puts addresses of its name into the order in which they are tried.
+    /// Sorts addresses of the target's host name into the order in which connections try them.
     pub(crate) fn sort(&self, addresses: &mut [SocketAddr]) {
         if let Some(name) = &self.name {
             name.sort(addresses);
         }
     }
 
-    /// Counts a failed connect. True: report the target to the health checks. False: it is reported
-    /// already, and has not been checked since.
+    /// Counts a failed connect. Returns `true` if the caller should report the target to the health
+    /// checks. Returns `false` if the target is already reported and has not been checked since.
     pub fn note_failed_connect(&self, now: Millis) -> bool {
         self.failed_at_ms.store(now.0, Ordering::Relaxed);
         self.failed_connects.fetch_add(1, Ordering::Relaxed);
         self.note_doubt()
     }
 
-    /// One of its addresses failed, but another one may work. Returns the same as
-    /// [`TargetState::note_failed_connect`].
+    /// Records that one address of the target has failed while another may work, without counting a
+    /// failed connect. Returns whether the caller should report the target to the health checks,
+    /// like [`TargetState::note_failed_connect`].
     pub fn note_doubt(&self) -> bool {
         !self.is_reported.swap(true, Ordering::AcqRel)
     }
 
-    /// Whether a connect has failed after this time.
+    /// Returns whether a connect to the target has failed after `time`.
     pub fn has_failed_since(&self, time: Millis) -> bool {
         self.failed_at_ms.load(Ordering::Relaxed) > time.0
     }
 
-    /// Reports the next failed connect again.
+    /// Clears the "already reported" flag, so that the next failed connect is reported to the
+    /// health checks again.
     pub fn forget_report(&self) {
         self.is_reported.store(false, Ordering::Release);
     }
 
-    /// Continues the count of another process.
+    /// Takes over the count of failed connects from the old process at an upgrade.
     pub(super) fn set_failed_connects(&self, count: u64) {
         self.failed_connects.store(count, Ordering::Relaxed);
     }
 
-    /// Failed connects since the start, or since the target was added to the configuration.
+    /// Returns the number of failed connects since the start, or since the target was added to the
+    /// configuration.
     pub fn failed_connects(&self) -> u64 {
         self.failed_connects.load(Ordering::Relaxed)
     }
@@ -304,7 +324,8 @@ mod tests {
         assert_eq!(target.failed_connects(), 3);
     }
 
-    /// A target for a port of the name, at these addresses.
+    /// Builds a target for one port of the host name `a.test`, resolved to `addresses`. Also
+    /// returns the parsed addresses.
     fn named<const N: usize>(
         name: &Arc<NameAddresses>,
         port: u16,
@@ -322,7 +343,7 @@ mod tests {
     fn all_ports_of_a_name_use_the_same_address() {
         let name = Arc::default();
         let (control, [a, b]) = named(&name, 21, ["192.0.2.1", "192.0.2.2"]);
-        // Its look-up has another order.
+        // The look-up for the data port returns the same addresses in the opposite order.
         let (data, [b_data, a_data]) = named(&name, 30_000, ["192.0.2.2", "192.0.2.1"]);
         let first = |target: &Target| target.first(|_| true);
         assert_eq!((first(&control), first(&data)), (Some(a), Some(a_data)));

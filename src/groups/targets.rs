@@ -1,7 +1,8 @@
-//! The targets of a group by listened port.
+//! Maps a group's listened ports to its targets.
 //!
-//! A range of ports is one entry, with the target of its first port. Another port gets a target of its own
-//! when a client first uses it. Generations share all of this as long as it stays the same.
+//! A range of ports is stored as one entry, with the target of its first port. Any other port of
+//! the range gets its own target when a client first uses that port. A reload reuses the whole map
+//! if the group's targets have not changed.
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::SocketAddr;
@@ -13,20 +14,21 @@ use crate::net::address::{Endpoint, Port};
 
 const PAGE_PORTS: usize = 128;
 
-/// Values that are made when they are first needed.
+/// A fixed-size array whose elements are created on first use.
 type Lazy<T> = Box<[OnceLock<T>]>;
 
 fn lazy<T>(length: usize) -> Lazy<T> {
     (0..length).map(|_| OnceLock::new()).collect()
 }
 
-/// Ports whose targets differ at most in their port.
+/// A range of listened ports whose targets are on the same host, and differ at most in their port.
 #[derive(Debug)]
 pub(crate) struct TargetRange {
     protocol: Protocol,
     ports: PortRange,
     first: Target,
-    /// In pages, by the distance from the first port.
+    /// The targets of the ports after the first, indexed by the offset from the first port. They
+    /// are allocated on first use, in pages of `PAGE_PORTS`.
     others: Lazy<Lazy<Box<Target>>>,
 }
 
@@ -49,7 +51,8 @@ impl TargetRange {
         Port::new(self.protocol, number)
     }
 
-    /// The page and the place in it; `None` for a port with the first target.
+    /// Returns the page and the index within that page for a listened port's target in `others`.
+    /// Returns `None` if the port uses the `first` target.
     fn place_of(&self, number: u16) -> Option<(usize, usize)> {
         let offset = usize::from(number - self.ports.first);
         (self.ports.counts_up && offset > 0).then_some((offset / PAGE_PORTS, offset % PAGE_PORTS))
@@ -82,7 +85,7 @@ impl TargetRange {
     }
 }
 
-/// One target, as lists show it.
+/// The target of one listened port, with the details that are shown to operators.
 pub(crate) struct TargetView {
     pub port: Port,
     pub configured: TargetAddr,
@@ -92,17 +95,20 @@ pub(crate) struct TargetView {
 
 #[derive(Debug, Default)]
 pub(crate) struct Targets {
-    /// In ascending order.
+    /// The group's port ranges, sorted by listened port.
     ranges: Vec<TargetRange>,
-    /// All ports that lead to one address share its state.
+    /// The state of each target address. All listened ports that lead to the same address share one
+    /// state.
     states: Mutex<HashMap<TargetAddr, Arc<TargetState>>>,
-    /// For the released `Group::targets`.
+    /// A map with a target for every port, built on demand for the public `Group::targets`, which
+    /// is kept for compatibility.
     #[cfg(not(test))]
     pub by_port: OnceLock<BTreeMap<Port, Target>>,
 }
 
 impl Targets {
-    /// `before` itself if nothing has changed. Otherwise the targets that stay keep their state.
+    /// Builds the targets for `ranges`, or returns `before` itself if nothing has changed. Targets
+    /// that are also in `before` keep their state.
     pub fn after(before: Option<Arc<Targets>>, ranges: Vec<TargetRange>) -> Arc<Targets> {
         let is_same = |it: &&Arc<Targets>| {
             it.ranges.len() == ranges.len()
@@ -154,7 +160,8 @@ impl Targets {
         (range.port(range.ports.first) <= port).then_some(range)
     }
 
-    /// The target for a client. It is made if no client has used the port yet.
+    /// Returns the target for a listened port, and creates it if no client has used that port of a
+    /// range yet.
     pub fn get(&self, port: Port) -> Option<&Target> {
         let range = self.range_of(port)?;
         let Some((page, at)) = range.place_of(port.number()) else {
@@ -165,34 +172,38 @@ impl Targets {
             let mut states = self.states.lock().unwrap_or_else(PoisonError::into_inner);
             let state = states
                 .entry(range.ports.at(port.number()))
-                .or_insert_with_key(|it| Arc::new(range.first.state.beside(it.clone())));
+                .or_insert_with_key(|it| Arc::new(range.first.state.for_other_port(it.clone())));
             Box::new(range.first.with_state(Arc::clone(state)))
         }))
     }
 
-    /// The target of a port, if anything can be known about it.
+    /// Returns the target for a listened port without creating it. Returns `None` if the port has
+    /// no target, or is a port of a range whose target has not been needed yet.
     pub fn used(&self, port: Port) -> Option<&Target> {
         self.range_of(port)?.used(port.number())
     }
 
-    /// All targets about which anything can be known.
+    /// Iterates over the targets that exist so far: the first of each range, and those of ports
+    /// that have been used.
     pub fn all_used(&self) -> impl Iterator<Item = (Port, &Target)> {
         self.ranges.iter().flat_map(TargetRange::all_used)
     }
 
-    /// A target that differs from that of this listened port at most in its own port.
+    /// Returns the first target of the range that contains `port`. That target has the right host,
+    /// but its port may differ from the server port for `port`.
     pub fn like(&self, port: Port) -> Option<&Target> {
         Some(&self.range_of(port)?.first)
     }
 
-    /// The first target of each range, so at least one of each host.
+    /// Iterates over the first target of each port range. This covers every host of the group at
+    /// least once.
     pub fn firsts(&self) -> impl Iterator<Item = (Port, &Target)> {
         self.ranges
             .iter()
             .map(|it| (it.port(it.ports.first), &it.first))
     }
 
-    /// The UDP target with this address, or else the first one on the same host.
+    /// Returns the UDP target with this address, or else the first UDP target on the same host.
     pub fn udp_at(&self, address: &TargetAddr) -> Option<&Target> {
         let udp = || self.ranges.iter().filter(|it| it.protocol == Protocol::Udp);
         let exact = udp().find_map(|it| self.get(it.port(it.ports.port_of(address)?)));
@@ -203,12 +214,13 @@ impl Targets {
         })
     }
 
-    /// The number of listened ports with a target.
+    /// Returns the number of listened ports that have a target.
     pub fn count(&self) -> usize {
         self.ranges.iter().map(|it| it.ports.count()).sum()
     }
 
-    /// One for each listened port.
+    /// Returns a description of the target of every listened port, including ports that no client
+    /// has used.
     pub fn views(&self) -> impl Iterator<Item = TargetView> {
         self.ranges.iter().flat_map(|range| {
             let first = range.first.endpoint();
@@ -228,8 +240,9 @@ impl Targets {
         })
     }
 
-    /// Makes the target that is written so, if there is one.
-    pub(super) fn get_written(&self, text: &str) -> Option<&Target> {
+    /// Returns the target whose configured address is formatted as `text`, and creates it if its
+    /// port has not been used yet.
+    pub(super) fn find_by_address_text(&self, text: &str) -> Option<&Target> {
         let port = text.rsplit(':').next()?.parse().unwrap_or(0);
         self.ranges.iter().find_map(|range| {
             let address = Some(range.ports.target.at(port)).filter(|it| it.to_string() == text)?;
@@ -238,7 +251,8 @@ impl Targets {
     }
 }
 
-/// It keeps the interface of a link-local address.
+/// Returns `address` with another port. Unlike `SocketAddr::new`, this keeps the scope id of a
+/// link-local address.
 pub(crate) fn with_port(mut address: SocketAddr, port: u16) -> SocketAddr {
     address.set_port(port);
     address

@@ -1,5 +1,6 @@
-//! Smooth weighted round-robin, as in nginx: each candidate's credit grows by its weight. The one with the most
-//! credit is chosen and pays the sum of all weights. This spreads out the turns of a heavy group.
+//! Smooth weighted round-robin, as in nginx. At each choice, every candidate's credit grows by its
+//! weight. The candidate with the most credit is chosen, and its credit falls by the sum of all
+//! weights. This spreads out the turns of a group with a high weight.
 
 use std::collections::HashMap;
 
@@ -7,8 +8,9 @@ use super::{Group, Groups};
 use crate::config::GroupId;
 use crate::util::clock::Millis;
 
-/// A group is owed at most so many turns, or owes them. Otherwise the credit from a time of higher weights would
-/// starve some groups for long.
+/// Limits a group's round-robin credit or debt to this many times the sum of all weights.
+/// Otherwise, credit that was earned while weights were higher would starve some groups for a long
+/// time.
 const MAX_TURNS_OWED: i64 = 4;
 
 #[derive(Debug, Default)]
@@ -17,7 +19,8 @@ pub(crate) struct Turns {
 }
 
 impl Turns {
-    /// The candidate whose turn it is, and its index.
+    /// Chooses the next group by weighted round-robin. Returns its index in `candidates` and the
+    /// group, or `None` if there are no candidates.
     pub fn next<'g>(
         &mut self,
         groups: &Groups,

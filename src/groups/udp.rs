@@ -1,36 +1,40 @@
-//! What UDP sessions and health checks find out about a group's server. UDP has no handshake and no
-//! acknowledgements, so each needs what the other has seen.
+//! Observations of a group's server that UDP sessions and health checks share. UDP has no handshake
+//! and no acknowledgements, so neither sessions nor checks see enough by themselves to judge the
+//! server.
 
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
 use crate::util::clock::Millis;
 
-/// After one ICMP error, a host may send none for this long (icmp(7), `icmp_ratelimit`).
+/// How long a host may suppress further ICMP errors after sending one (icmp(7), `icmp_ratelimit`).
 pub(crate) const ICMP_GAP: Duration = Duration::from_millis(1_100);
 
-/// A server has stopped answering if it ignores so many sessions in a row.
-const MANY_SESSIONS: u32 = 64;
+/// A UDP server is considered unresponsive after it has left this many sessions in a row
+/// unanswered.
+const MAX_UNANSWERED_SESSIONS: u32 = 64;
 
-/// What a failed check has got from the server.
-// Of several checks, the last in this order counts.
+/// The kind of response that a failed health check got from the server.
+// If several checks have failed, the variant that comes last in this list applies.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Reply {
-    /// A refusal or a wrong answer. A server that wants no new clients sends these too.
+    /// The server refused the check or sent a wrong answer. The server may be alive, and merely
+    /// rejecting new clients.
     #[default]
     Negative,
-    /// Nothing, although its host is there.
+    /// The server sent no answer, although its host is reachable.
     Missing,
-    /// No sign of its host either, or a port that clients use is closed.
+    /// The server's host does not respond at all, or a port that clients use is closed.
     Gone,
 }
 
-/// The checks of this node whose last run has failed.
+/// A summary of those checks of a group whose last run on this node failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct FailedChecks {
-    /// When they last passed; zero: never.
+    /// When the failing checks last passed (the earliest such time), or zero if one of them has
+    /// never passed.
     pub passed_at: Millis,
-    /// When they began to fail.
+    /// When the first of the failing checks began to fail.
     pub since: Millis,
     pub reply: Reply,
 }
@@ -45,7 +49,7 @@ impl FailedChecks {
     }
 }
 
-/// When something last happened, on any worker.
+/// The time of the latest occurrence of an event, which any worker can update without a lock.
 #[derive(Debug, Default)]
 pub(crate) struct LastTime(AtomicU64);
 
@@ -55,7 +59,8 @@ impl LastTime {
         (at != 0).then_some(Millis(at))
     }
 
-    /// Writes at most once per millisecond, so that workers seldom take the cache line from each other.
+    /// Records that the event happened at `now`. Writes at most once per millisecond, so that
+    /// workers seldom contend for the cache line.
     pub fn note(&self, now: Millis) {
         if self.0.load(Ordering::Relaxed) < now.0 {
             self.0.store(now.0, Ordering::Relaxed);
@@ -63,15 +68,17 @@ impl LastTime {
     }
 }
 
-/// What the sessions of one target have seen.
+/// The answers and refusals that UDP sessions have received from one target.
 #[derive(Debug, Default)]
 pub(crate) struct UdpHistory {
     answered: LastTime,
     refused: LastTime,
-    /// Sessions that have begun since the last answer, while the group failed its checks.
+    /// The number of sessions that have begun since the target's last answer, while the group was
+    /// failing its checks.
     ignored: AtomicU32,
-    /// When there were [`MANY_SESSIONS`] of them.
-    ignored_many: LastTime,
+    /// When `ignored` last grew. Once `ignored` has reached [`MAX_UNANSWERED_SESSIONS`], this time
+    /// stays fixed.
+    ignored_grew_at: LastTime,
 }
 
 impl UdpHistory {
@@ -86,10 +93,10 @@ impl UdpHistory {
         self.refused.note(now);
     }
 
-    /// A session begins while the group fails its checks.
+    /// Counts a new session as unanswered so far. Call this only while the group fails its checks.
     pub fn note_session(&self, now: Millis) {
-        if self.ignored.load(Ordering::Relaxed) < MANY_SESSIONS {
-            self.ignored_many.note(now);
+        if self.ignored.load(Ordering::Relaxed) < MAX_UNANSWERED_SESSIONS {
+            self.ignored_grew_at.note(now);
             self.ignored.fetch_add(1, Ordering::Relaxed);
         }
     }
@@ -98,16 +105,18 @@ impl UdpHistory {
         self.answered.get()
     }
 
-    /// When it last refused a datagram, unless it has answered one since.
+    /// Returns when the target last refused a datagram, or `None` if it has answered a datagram
+    /// since.
     pub fn refused_at(&self) -> Option<Millis> {
         let refused = self.refused.get();
         refused.filter(|_| refused >= self.answered.get())
     }
 
-    /// Since when many sessions have waited, and none has got an answer.
+    /// Returns when the number of unanswered sessions in a row reached [`MAX_UNANSWERED_SESSIONS`],
+    /// or `None` if there are fewer.
     pub fn ignores_all_since(&self) -> Option<Millis> {
-        let are_many = self.ignored.load(Ordering::Relaxed) >= MANY_SESSIONS;
-        self.ignored_many.get().filter(|_| are_many)
+        let are_many = self.ignored.load(Ordering::Relaxed) >= MAX_UNANSWERED_SESSIONS;
+        self.ignored_grew_at.get().filter(|_| are_many)
     }
 }
 

@@ -1,8 +1,9 @@
-//! Which addresses a service with `discover` has groups for.
+//! Tracks the addresses for which a service with `discover` has groups.
 //!
-//! An address that the name lists has one. So has one that another node of the cluster lists, so that
-//! nodes with different answers still have the same groups. Pods get addresses that others had a moment ago, so
-//! an address that nobody lists is not trusted for long ([`Presence`]):
+//! Each address that the DNS name lists gets a group. So does each address that another node of the
+//! cluster lists, so that nodes with different DNS answers still have the same groups. A new pod
+//! may get the address that another pod had a moment ago, so an address that no node lists is not
+//! trusted for long ([`Presence`]):
 //!
 //! ```text
 //!           ┌─ the name lists others ─▶ Left ── 30 s, or it fails ──┐
@@ -20,50 +21,59 @@ use std::time::Duration;
 use crate::config::{MAX_GROUPS, Presence, ProcessSettings, ServiceId};
 use crate::util::clock::Millis;
 
-/// An address that has left stays at least this long, so that clients that are on their way to it
-/// count.
+/// The minimum time for which an address keeps its group after the DNS name stops listing it.
+/// Clients that are just connecting then show up as sticks or connections before the address is
+/// forgotten as unused.
 const MIN_DRAIN: Duration = Duration::from_secs(2);
-/// How long it keeps clients without a connection. Kubernetes gives a pod as long to end.
-const GRACE: Duration = Duration::from_secs(30);
-/// How long the health page says that departed addresses had to make room.
+/// How long an address that the DNS name no longer lists keeps its clients that have no open
+/// connection. Kubernetes gives a pod the same time to terminate.
+const UNLISTED_GRACE: Duration = Duration::from_secs(30);
+/// How long the health page warns after an unlisted address with clients was dropped because of the
+/// limit on groups.
 const WARNING_LASTS: Duration = Duration::from_secs(60);
 
-/// An address of one service.
+/// A discovered server: its service and its IP address.
 pub(crate) type Server = (ServiceId, IpAddr);
 
-/// What a name lists, by the last answer. `None` while there are no answers.
+/// A function that returns the addresses in the last DNS answer for a name, or `None` while the
+/// name server does not answer.
 pub(crate) type Listing<'a> = &'a dyn Fn(&str) -> Option<Vec<IpAddr>>;
 
 /// The discovered addresses of all services.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Discovery {
     servers: BTreeMap<Server, State>,
-    /// When a service last lost a departed address with clients, for lack of room.
-    crowded_at: BTreeMap<ServiceId, Millis>,
-    /// This node gets no answers for them. It goes by what the other nodes list, and lists nothing itself.
+    /// For each service, when the limit on groups last forced it to drop an unlisted address that
+    /// still had clients.
+    evicted_at: BTreeMap<ServiceId, Millis>,
+    /// The services for whose name this node gets no DNS answers. For these services, the node uses
+    /// the addresses that other nodes list, and reports no addresses itself.
     unanswered: BTreeSet<ServiceId>,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct State {
-    /// By this node's answers and checks alone.
+    /// Whether the address is still listed, judging only by this node's DNS answers and checks.
     own: Presence,
-    /// With what the other nodes list.
+    /// Whether the address is still listed, also taking into account the addresses that other nodes
+    /// list.
     presence: Presence,
-    /// Since when nobody lists it.
+    /// The time since which no node has listed the address.
     left_at: Option<Millis>,
-    /// Otherwise [`MAX_GROUPS`] leaves no room for it.
+    /// Whether the address has a group. It has no group if [`MAX_GROUPS`] leaves no room.
     has_group: bool,
 }
 
-/// What is known at one moment.
+/// The inputs of one [`Discovery::update`]: DNS answers, other nodes' addresses, usage and check
+/// results.
 pub(crate) struct Sight<'a> {
     pub listing: Listing<'a>,
-    /// What other nodes list (true), or only have sticks for (false).
+    /// The addresses that other nodes report. The value is `true` if a node lists the address, and
+    /// `false` if the address merely still has sticks.
     pub of_others: BTreeMap<Server, bool>,
-    /// Whether an address has sticks or connections, or may have.
+    /// Returns whether an address has, or may have, sticks or connections.
     pub is_in_use: &'a dyn Fn(Server) -> bool,
-    /// Whether the last check of an address has failed.
+    /// Returns whether the last health check of an address has failed.
     pub has_failed: &'a dyn Fn(Server) -> bool,
     pub now: Millis,
 }
@@ -90,7 +100,7 @@ impl State {
         } else if sight.of_others.get(&server) == Some(&true) {
             (self.presence, self.left_at) = (Presence::Listed, None);
         } else if may_leave {
-            if *self.left_at.get_or_insert(sight.now) + GRACE <= sight.now {
+            if *self.left_at.get_or_insert(sight.now) + UNLISTED_GRACE <= sight.now {
                 self.own = Presence::Gone;
             }
             self.presence = self.own;
@@ -99,7 +109,8 @@ impl State {
 }
 
 impl Discovery {
-    /// Continues with the addresses of the last process, until a lookup answers.
+    /// Starts with the addresses that the previous process saved. They are used until a DNS look-up
+    /// succeeds.
     pub fn restored(servers: impl Iterator<Item = (Server, Presence)>) -> Discovery {
         let servers = servers
             .map(|(server, it)| (server, State::new(it)))
@@ -110,7 +121,8 @@ impl Discovery {
         }
     }
 
-    /// Follows the answers. Returns whether the groups have changed.
+    /// Updates the addresses from the latest DNS answers and the other nodes' reports. Returns
+    /// whether the discovered groups have changed.
     pub fn update(&mut self, config: &ProcessSettings, sight: &Sight<'_>) -> bool {
         let before: Vec<_> = self.groups().collect();
         let services = config.services.iter();
@@ -130,14 +142,16 @@ impl Discovery {
                 Some(Vec::from_iter(listed.map(|(it, _)| it.1))).filter(|it| !it.is_empty())
             });
             if let Some(answer) = answer {
-                self.take_answer(service, &answer);
+                self.apply_dns_answer(service, &answer);
             }
         }
-        // New servers come into use before the old ones go.
+        // Let no address leave in an update that adds an address, so that new servers come into use
+        // before the old servers go.
         let mut may_leave = self.servers.len() == known;
         for (&server, &is_listed) in &sight.of_others {
             if names.contains_key(&server.0) && !self.servers.contains_key(&server) {
-                // Nobody knows here how long ago an address has left.
+                // Treat an address that no node lists as `Gone` at once, because this node cannot
+                // tell how long ago it left the name.
                 let own = if is_listed {
                     Presence::Left
                 } else {
@@ -160,7 +174,7 @@ impl Discovery {
         !self.groups().eq(before)
     }
 
-    fn take_answer(&mut self, service: ServiceId, answer: &[IpAddr]) {
+    fn apply_dns_answer(&mut self, service: ServiceId, answer: &[IpAddr]) {
         let unlisted = if answer.is_empty() {
             Presence::Last
         } else {
@@ -179,10 +193,11 @@ impl Discovery {
         }
     }
 
-    /// Departed addresses give way first. Among equals, the service with the most does, with addresses that have
-    /// no clients. All nodes of a cluster choose alike.
+    /// Limits the addresses with a group to `room`. Addresses that have left their name are dropped
+    /// first. Among equal addresses, the service with the most addresses loses some, beginning with
+    /// those that have no clients. All nodes of a cluster make the same choice.
     fn fit_into(&mut self, room: usize, sight: &Sight<'_>) {
-        self.crowded_at
+        self.evicted_at
             .retain(|_, at| sight.now < *at + WARNING_LASTS);
         self.servers.values_mut().for_each(|it| it.has_group = true);
         if self.servers.len() <= room {
@@ -213,12 +228,12 @@ impl Discovery {
             }
             self.servers.remove(&server);
             if (sight.is_in_use)(server) {
-                self.crowded_at.insert(server.0, sight.now);
+                self.evicted_at.insert(server.0, sight.now);
             }
         }
     }
 
-    /// For the health page.
+    /// Returns the warnings about `discover` for the health page.
     pub fn warnings(&self, config: &ProcessSettings) -> Vec<String> {
         let limit = format!("all services together have {MAX_GROUPS} groups, which is the limit");
         let mut lines = Vec::new();
@@ -234,7 +249,7 @@ impl Discovery {
                     "no room for {left_out} of the addresses of {name}: {limit}"
                 ));
             }
-            if self.crowded_at.contains_key(&service.id) {
+            if self.evicted_at.contains_key(&service.id) {
                 warn(format!(
                     "in the last minute, addresses that had left {name} lost their clients early: {limit}"
                 ));
@@ -253,12 +268,13 @@ impl Discovery {
         lines
     }
 
-    /// The file with a group for each address.
+    /// Returns a copy of `config` with a group added for each discovered address.
     pub fn expand(&self, config: &ProcessSettings) -> ProcessSettings {
         config.with_discovered(self.groups())
     }
 
-    /// Whether this node has its own reason to use the address.
+    /// Returns whether this node's own DNS answers justify using the address, regardless of what
+    /// other nodes list.
     pub fn is_listed(&self, server: Server) -> bool {
         self.servers
             .get(&server)

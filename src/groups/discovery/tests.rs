@@ -8,7 +8,8 @@ fn ip(number: u32) -> IpAddr {
     Ipv4Addr::from(0x0a00_0000 + number).into()
 }
 
-/// One service, and what its node sees.
+/// A test node with one `discover` service. Its fields are the inputs for [`Discovery::update`],
+/// with addresses given as small numbers.
 #[derive(Default)]
 struct Node {
     discovery: Discovery,
@@ -18,7 +19,8 @@ struct Node {
 }
 
 impl Node {
-    /// The groups after two looks at this time.
+    /// Updates the discovery with this DNS `answer` at the time `second`, until it has settled.
+    /// Returns the number and presence of each address that has a group.
     fn at(&mut self, second: u64, answer: Option<&[u32]>) -> Vec<(u32, Presence)> {
         let config = valid("ports = 80\nexpiration = 9\ndiscover = 'a.test'");
         let number = |address| (0..9).find(|&it| ip(it) == address).unwrap();

@@ -1,7 +1,9 @@
-//! What the nodes of a cluster know a group by, even while their files number it differently.
+//! Lets the nodes of a cluster recognise a group even if their configurations number it
+//! differently.
 //!
-//! The log has a [`Label`] for each stick id in use. Each node finds its own groups among these
-//! labels, as a standalone node finds them among those of its last file, and takes their ids.
+//! The Raft log has a [`Label`] (number, name and targets) for each stick id in use. Each node
+//! matches its own groups against these labels, and adopts the stick ids of the matches. A
+//! standalone node matches its groups against its saved groups in the same way.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -11,7 +13,8 @@ use crate::config::{GroupId, ProcessSettings, derived_ids};
 use crate::groups::{Status, StickId};
 use crate::util::stable_hash;
 
-/// A group as a file describes it. The hashes are part of the protocol between nodes.
+/// A group's number with hashes of its name and targets, by which nodes recognise the group. The
+/// hashes are part of the protocol between nodes, so they must not change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Label {
     pub(crate) number: GroupId,
@@ -19,12 +22,13 @@ pub struct Label {
     pub(crate) targets: u64,
 }
 
-/// The groups that a cluster has.
+/// The groups that are recorded in a cluster's Raft log, with their stick ids.
 #[derive(Debug, Default)]
 pub(crate) struct KnownGroups {
-    /// With their stick ids, the one that was stated last first.
+    /// The stick id and label of each group in the log. The most recently written label comes
+    /// first.
     pub labels: Vec<(StickId, Label)>,
-    /// The stick ids that this node has stated.
+    /// The stick ids under which this node has written its own groups to the log.
     pub own: BTreeSet<StickId>,
 }
 
@@ -50,15 +54,19 @@ impl Label {
     }
 }
 
-/// The labels of the configured groups, in the order of their numbers.
+/// Returns the labels of the configured groups, sorted by group number.
 pub(crate) fn labels(config: &ProcessSettings) -> Vec<Label> {
     let mut labels: Vec<Label> = groups_of(config).iter().map(SavedGroup::label).collect();
     labels.sort_by_key(|label| label.number);
     labels
 }
 
-/// What an operator's order belongs to: the group's name, or else its targets, and its number only
-/// if another group has the same. A server that replaces another gets its stick id, but not this.
+/// Returns each group's *identity*, the hash that operators' orders are attached to. It is a hash
+/// of the group's name, or of its targets if it has no name. If two groups would get the same
+/// identity, their numbers are hashed instead.
+///
+/// A server that replaces another server inherits the stick id, but not the identity, and so not
+/// the orders.
 pub(crate) fn identities(labels: &[Label]) -> Vec<u64> {
     let mut counts: HashMap<u64, usize> = HashMap::new();
     for label in labels {
@@ -71,7 +79,8 @@ pub(crate) fn identities(labels: &[Label]) -> Vec<u64> {
     labels.iter().map(identity).collect()
 }
 
-/// The identities that a group could have which an operator calls `NAME` or `SERVICE/NAME`.
+/// Returns every identity (the hash that orders are attached to) that a group named `wanted` could
+/// have. `wanted` is `NAME` or `SERVICE/NAME`.
 pub(crate) fn identities_of_name(config: &ProcessSettings, wanted: &str) -> Vec<u64> {
     let services = config
         .services
@@ -91,18 +100,22 @@ fn hash_in(service: Option<&str>, text: &str) -> u64 {
     stable_hash(&(service.unwrap_or_default() + text))
 }
 
-/// How a new configuration changes the identities of a node's groups.
+/// How a new configuration changes the identities of a node's groups. An identity is the hash of a
+/// group's name or targets that operators' orders are attached to.
 #[derive(Debug, Default)]
 pub(crate) struct IdentityChanges {
-    /// The old identity and the new one.
+    /// The old and the new identity of each group whose identity has changed.
     pub renamed: Vec<(u64, u64)>,
     pub removed: BTreeSet<u64>,
-    /// The lasting orders of groups that come back or are renamed, and their end under the old identities.
+    /// The changes of lasting orders for groups that return to the configuration or are renamed.
+    /// Each entry sets the order for an identity; `None` ends the order under a group's old
+    /// identity.
     pub brought_along: Vec<(u64, Option<Status>)>,
 }
 
 impl IdentityChanges {
-    /// `before` has the place in `old` of each new group.
+    /// Compares the identities of the `old` and the `new` groups. `before` holds each new group's
+    /// index in `old`.
     pub(super) fn find(old: &[SavedGroup], new: &[SavedGroup], before: &[Option<usize>]) -> Self {
         let (mut changes, old_identities) = (IdentityChanges::default(), saved_identities(old));
         let in_force = old
@@ -124,7 +137,8 @@ impl IdentityChanges {
             }
             let was = old_identities[at].filter(|was| *was != identity);
             if let Some(order) = old[at].order.filter(|_| old[at].is_gone || was.is_some()) {
-                // Ends come first: another group may get that identity.
+                // End the order under the old identity before any order is set, because another
+                // group may take over that identity.
                 changes
                     .brought_along
                     .splice(..0, was.map(|was| (was, None)));
@@ -135,7 +149,8 @@ impl IdentityChanges {
     }
 }
 
-/// The identity of each saved group. One that is gone has none if a configured group has the same.
+/// Returns each saved group's identity (the hash that orders are attached to). A removed group gets
+/// `None` if a configured group has the same identity.
 pub(super) fn saved_identities(groups: &[SavedGroup]) -> Vec<Option<u64>> {
     let in_force = groups.iter().filter(|it| !it.is_gone);
     let labels: Vec<Label> = in_force.map(SavedGroup::label).collect();
@@ -152,15 +167,16 @@ pub(super) fn saved_identities(groups: &[SavedGroup]) -> Vec<Option<u64>> {
 }
 
 impl KnownGroups {
-    /// The stick id for each of a node's groups, which comes with the id that it had so far.
+    /// Returns the stick id for each of a node's groups. `groups` holds each group's label and its
+    /// stick id so far.
     ///
-    /// The first of these rules that gives a free id applies:
+    /// The first of these rules that yields a free id applies:
     ///
-    /// 1. The id of the known group with the same name or targets.
-    /// 2. Its id so far, unless only other nodes have stated that one.
-    /// 3. The id of the known group with the same number, whose server it replaces, unless their
-    ///    names differ.
-    /// 4. Its number, or else an id that all nodes derive alike.
+    /// 1. The id of the group in the Raft log that has the same name or targets.
+    /// 2. The group's id so far, unless only other nodes use that id in the log.
+    /// 3. The id of the group in the log that has the same number, unless the two groups have
+    ///    different names. The new group replaces that group's server.
+    /// 4. The group's number, or else an id that every node derives in the same way.
     pub fn ids_for(&self, groups: &[(Label, Option<StickId>)]) -> Vec<StickId> {
         let known: Vec<Label> = self.labels.iter().map(|(_, label)| *label).collect();
         let own: Vec<Label> = groups.iter().map(|(label, _)| *label).collect();
@@ -177,7 +193,8 @@ impl KnownGroups {
             &|_, so_far| so_far.filter(|id| self.own.contains(id) || !in_use.contains(id)),
             &|label, _| {
                 let (id, known) = by_number.get(&label.number)?;
-                // Two names may have the same hash, and be different servers.
+                // Do not match by a number that may be a hash of a name, because the names of two
+                // different servers may have the same hash.
                 (!label.has_other_name(*known) && !label.number.may_be_derived()).then_some(*id)
             },
             &|label, _| Some(StickId::same_as(label.number)).filter(|id| !in_use.contains(id)),

@@ -5,22 +5,24 @@ use std::collections::{BTreeMap, HashMap};
 use super::{Label, SavedGroup};
 use crate::config::GroupId;
 
-/// Groups that a warning lists by name.
+/// The maximum number of groups that warnings about renumbering name.
 const MAX_LISTED: usize = 5;
 
 /// Which groups of the new configuration were in the old one, and under which numbers.
 #[derive(Debug, Default)]
 pub struct Renumbering {
-    /// For each new group the index of the old one, if it is the same group.
+    /// For each new group, the index of the same group among the old groups, or `None` if the group
+    /// is new.
     pub(super) before: Vec<Option<usize>>,
-    /// Old numbers and the new ones.
+    /// Maps the old number of each group that is still configured to its new number.
     pub numbers: BTreeMap<GroupId, GroupId>,
-    /// Warnings for the operator about numbers that belong to other servers now.
+    /// Warnings for the operator about group numbers that now belong to other servers.
     pub warnings: Vec<String>,
 }
 
 impl Renumbering {
-    /// `keeps_clients`: the clients of a renumbered group stay with it.
+    /// Matches the `new` groups with the `old` groups. `keeps_clients` is true if a renumbered
+    /// group keeps its clients, which affects only the warnings.
     pub(super) fn find(old: &[SavedGroup], new: &[SavedGroup], keeps_clients: bool) -> Renumbering {
         let before = match_groups(old, new);
         let pairs = new.iter().zip(&before);
@@ -42,7 +44,8 @@ impl Renumbering {
     }
 }
 
-/// Finds the old group for each new one: by name or targets, or else by the number alone.
+/// Returns, for each new group, the index of the matching old group. Groups are matched by name or
+/// targets, or else by their number alone.
 fn match_groups(old: &[SavedGroup], new: &[SavedGroup]) -> Vec<Option<usize>> {
     let [old_labels, new_labels] =
         [old, new].map(|groups| Vec::from_iter(groups.iter().map(SavedGroup::label)));
@@ -54,18 +57,23 @@ fn match_groups(old: &[SavedGroup], new: &[SavedGroup]) -> Vec<Option<usize>> {
     matches.before
 }
 
-/// The old groups that were found for new ones so far.
+/// The matches between new and old groups that have been found so far.
 pub(super) struct Matches {
-    /// For each new group the index of the old one.
+    /// For each new group, the index of the matching old group, or `None` if it has no match yet.
     pub before: Vec<Option<usize>>,
     is_taken: Vec<bool>,
-    /// The first old group with each number.
+    /// Maps each group number to the index of the first old group with that number.
     at_number: HashMap<GroupId, usize>,
 }
 
 impl Matches {
-    /// The strongest criterion wins: the same number together with the same name or targets, then
-    /// the same targets, then the same name. An old group that `is_gone` has no number.
+    /// Matches new groups with old groups, trying these criteria in order:
+    ///
+    /// 1. the same number, together with the same name or targets;
+    /// 2. the same targets;
+    /// 3. the same name.
+    ///
+    /// An old group for which `is_gone` returns true is never matched by its number.
     pub fn by_name_or_targets(
         old: &[Label],
         is_gone: impl Fn(usize) -> bool,
@@ -103,7 +111,8 @@ impl Matches {
         matches
     }
 
-    /// Gives each new group without a match the old one that `find` names, if that is free.
+    /// Matches each unmatched new group with the old group whose index `find` returns, unless that
+    /// old group is already matched.
     fn add(&mut self, new: &[Label], find: impl Fn(&Matches, &Label) -> Option<usize>) {
         for (index, group) in new.iter().enumerate() {
             if self.before[index].is_none()
@@ -116,7 +125,7 @@ impl Matches {
     }
 }
 
-/// Names that only one group has.
+/// Maps each name hash that exactly one group has to the index of that group.
 fn unique_names(groups: &[Label]) -> HashMap<u64, usize> {
     let mut names: HashMap<u64, Option<usize>> = HashMap::new();
     for (at, group) in groups.iter().enumerate() {
@@ -131,7 +140,7 @@ fn unique_names(groups: &[Label]) -> HashMap<u64, usize> {
     unique.collect()
 }
 
-/// Warns about groups whose numbers have changed.
+/// Returns a warning that lists the groups whose numbers have changed, or `None` if there are none.
 fn warn_renumbered(known: &[(&SavedGroup, &SavedGroup)], keeps_clients: bool) -> Option<String> {
     let is_numbered = |group: &SavedGroup| !GroupId(group.number).may_be_derived();
     let numbered = known
@@ -166,8 +175,8 @@ fn warn_renumbered(known: &[(&SavedGroup, &SavedGroup)], keeps_clients: bool) ->
     ))
 }
 
-/// Warns about groups that keep their number but have taken over the targets or the name of another
-/// group.
+/// Returns warnings about groups that keep their number but have taken over the targets or the name
+/// of another group.
 fn warn_swapped(known: &[(&SavedGroup, &SavedGroup)]) -> Vec<String> {
     let kept = || known.iter().filter(|(old, new)| old.number == new.number);
     let mut targets = HashMap::new();
@@ -202,7 +211,8 @@ table(new)
     warnings.take(MAX_LISTED).collect()
 }
 
-/// `groups.1 (birch)`, or with its first target where it has no name.
+/// Formats a group for a warning, such as `groups.1 (birch)`. A group without a name is shown with
+/// its first target.
 fn title(group: &SavedGroup) -> String {
     match group.name.as_ref().or(group.targets.first()) {
         Some(name) if group.name_as_id().is_none() => format!("{} ({name})", table(group)),
@@ -218,7 +228,8 @@ fn table(group: &SavedGroup) -> String {
 }
 
 impl SavedGroup {
-    /// Its name, if its number is only a hash of that.
+    /// Returns the group's name if the configuration identifies the group by name, so that its
+    /// number is only a hash.
     fn name_as_id(&self) -> Option<&String> {
         self.name
             .as_ref()

@@ -1,16 +1,17 @@
-//! Recognises groups whose number in the configuration has changed, and keeps lasting orders
+//! Recognises groups whose number in the configuration has changed. Also saves lasting orders
 //! (`tcpffee drain --keep`) and the address in use of each host name.
 //!
 //! The stick table refers to a group by its *stick id*: the number that the group had when it got
-//! its first client. This file, `<stick table>.groups`, records the groups that were last in force.
-//! When the configuration renumbers them, the node finds each group by its name or its targets, and
-//! its clients and orders stay with it.
+//! its first client. The file `<stick table>.groups` records the groups that were last in force.
+//! When the configuration renumbers the groups, the node finds each group by its name or its
+//! targets, so the group keeps its clients and orders.
 //!
-//! In a cluster all nodes must use the same stick ids, so the log has the last word. The file keeps
-//! them apart from those of the table that the node had as a standalone one.
+//! In a cluster all nodes must use the same stick ids, so the Raft log decides them. The file
+//! stores the cluster's stick ids separately from the stick ids that the node used while
+//! standalone.
 
-mod labels; // the stick ids of a cluster
-mod matching; // which group of the new configuration is which old one
+mod labels; // finds the stick ids that a cluster uses for this node's groups
+mod matching; // matches the groups of a new configuration with the old groups
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -30,61 +31,67 @@ use labels::saved_identities;
 pub(crate) use labels::{IdentityChanges, KnownGroups, identities, identities_of_name, labels};
 pub use matching::Renumbering;
 
-/// The version of the format.
+/// The format version of the file `<stick table>.groups`.
 const VERSION: u32 = 1;
-/// The largest file that is read, far more than any configuration needs.
+/// The maximum size of a `.groups` file that is read. It is far more than any configuration needs.
 const MAX_FILE_BYTES: u64 = 64 << 20;
-/// Groups that are not configured any more but whose orders are kept. The oldest are removed first.
+/// The maximum number of removed groups whose lasting orders are kept. Beyond this limit, the
+/// oldest removed groups are forgotten.
 const MAX_GONE: usize = 1_000;
 
-/// The groups as they were last in force.
+/// The file `<stick table>.groups` and its content: the groups that were last in force, with their
+/// stick ids and lasting orders.
 #[derive(Debug)]
 pub struct SavedGroups {
     file: KeptFile,
     groups: Vec<SavedGroup>,
 }
 
-/// A group in the file.
+/// One group as recorded in the file `<stick table>.groups`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct SavedGroup {
     number: u32,
-    /// Its id in the stick table, if it differs from the number.
+    /// The group's id in a standalone node's stick table, if that differs from `number`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     stick_id: Option<u32>,
-    /// Its id in the stick table of a cluster. Without one, as beside nodes of an older version, the
-    /// number is the id.
+    /// The group's id in a cluster's stick table. If it is `None`, as in a cluster with nodes of an
+    /// older version, `number` is used as that id.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     cluster_id: Option<StickId>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     name: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     service: Option<String>,
-    /// Its address, if `discover` has found it.
+    /// The server's address, if the group was created by `discover`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     discovered: Option<IpAddr>,
-    /// Set if the name no longer lists that address.
+    /// How far the discovered address is in leaving its DNS name. `None` while the name lists the
+    /// address.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     presence: Option<Presence>,
-    /// Its targets: a host, or `host:port` if the port differs from the listened one.
+    /// The group's targets, each as a host, or as `host:port` if the port differs from the listened
+    /// port.
     targets: BTreeSet<String>,
-    /// By host name: its addresses, the one in use first.
+    /// For each host name, its addresses, beginning with the address in use.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     addresses: BTreeMap<String, Vec<IpAddr>>,
-    /// A lasting order of an operator.
+    /// The group's lasting drain or disable order, if it has such an order.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     order: Option<LastingOrder>,
-    /// A check with `rise = "manual"` has given that order.
+    /// Whether `order` is a hold, given by a check with `rise = "manual"` instead of an operator.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_hold: bool,
-    /// The cluster's log lacks the last order that this node was given.
+    /// Whether the last order that this node received for the group has yet to reach the cluster's
+    /// Raft log.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_unsent: bool,
-    /// It is not configured any more. Its order applies again when it comes back.
+    /// Whether the group has been removed from the configuration. Its order applies again if the
+    /// group returns.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_gone: bool,
 }
 
-/// An order that applies until `tcpffee enable`.
+/// A drain or disable order that survives reloads and restarts, until `tcpffee enable`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum LastingOrder {
@@ -92,21 +99,21 @@ enum LastingOrder {
     Disable,
 }
 
-/// The file, as written.
+/// The content of the `.groups` file, borrowed for writing.
 #[derive(Serialize)]
 struct FileRef<'a> {
     version: u32,
     groups: &'a [SavedGroup],
 }
 
-/// The file, as read.
+/// The content of the `.groups` file, as parsed when reading.
 #[derive(Deserialize)]
 struct FileContent {
     version: u32,
     groups: Vec<SavedGroup>,
 }
 
-/// The file exists but cannot be read.
+/// The error when the file `<stick table>.groups` exists but cannot be read.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "cannot read {}, which contains the orders of `tcpffee drain --keep`: {source}; make it readable \
@@ -114,23 +121,24 @@ struct FileContent {
     path.display()
 )]
 pub struct LoadError {
-    /// The file.
+    /// The path of the unreadable file.
     pub path: PathBuf,
-    /// The error.
+    /// The error that reading the file returned.
     pub source: io::Error,
 }
 
-/// The path of the file, beside the save of the stick table.
+/// Returns the path of the groups file: the stick table's save path with `.groups` appended.
 pub fn path_beside(stick_table_path: &Path) -> PathBuf {
     with_suffix(stick_table_path, ".groups")
 }
 
 impl SavedGroups {
-    /// Reads the file at the start of the process. A damaged file is set aside, with an error in
-    /// the log.
+    /// Reads the groups file at the start of the process. A damaged file is renamed and treated as
+    /// empty, and an error is logged.
     ///
     /// # Errors
-    /// When the file cannot be read. It may be sound, so it is left unchanged.
+    /// Fails if the file exists but cannot be read. Its content may be intact, so the file is left
+    /// unchanged.
     pub fn load(stick_table_path: &Path) -> Result<SavedGroups, LoadError> {
         SavedGroups::load_from(stick_table_path, Arc::new(RealDisk))
     }
@@ -160,8 +168,8 @@ impl SavedGroups {
         Ok(SavedGroups { file, groups })
     }
 
-    /// Reads the file for `tcpffee check`, which changes nothing. A file that cannot be read counts
-    /// as empty.
+    /// Reads the groups file for `tcpffee check`, without changing anything on disk. An unreadable
+    /// or damaged file is treated as empty.
     pub fn read(stick_table_path: &Path) -> SavedGroups {
         let file = KeptFile::new(path_beside(stick_table_path), Arc::new(RealDisk));
         let groups = read_file(&file).unwrap_or_default();
@@ -179,7 +187,8 @@ impl SavedGroups {
         }
     }
 
-    /// Finds the present groups in another configuration, without changing anything yet.
+    /// Matches the saved groups with the groups of a new `config`, and assigns stick ids. Nothing
+    /// changes until the result is applied and saved.
     pub(crate) fn update_for(&self, config: &ProcessSettings) -> GroupUpdate {
         let has_cluster_ids = !config.peers.is_empty() && self.has_cluster_ids();
         let keeps_clients = config.peers.is_empty() || has_cluster_ids;
@@ -226,13 +235,14 @@ impl SavedGroups {
         }
     }
 
-    /// Whether the stick ids of the groups come from the log of a cluster.
+    /// Returns whether the saved groups have stick ids from a cluster's Raft log.
     pub(crate) fn has_cluster_ids(&self) -> bool {
         self.groups.iter().any(|group| group.cluster_id.is_some())
     }
 
-    /// Groups that were configured before keep their stick ids. New ones get their own number, if
-    /// no other group has it as its stick id.
+    /// Assigns the standalone stick ids of `groups`. A group that was configured before keeps its
+    /// stick id. A new group gets an id that no other group has, preferably its own number.
+    /// `before` holds each group's index in the saved groups.
     fn assign_stick_ids(&self, groups: &mut [SavedGroup], before: &[Option<usize>]) {
         let old = |at: &Option<usize>| at.map(|at| &self.groups[at]);
         let in_force = |at| old(at).filter(|group| !group.is_gone);
@@ -248,8 +258,8 @@ impl SavedGroups {
             let id = match in_force(before) {
                 Some(before) => before.standalone_id(),
                 None => {
-                    // In turn for a group that comes back, one that replaces another, and a new
-                    // one.
+                    // Take the first free id of these: the group's own id from before it was
+                    // removed, the id of the group that had its number, its number, or a spare id.
                     let replaced = self.groups.iter().find(|old| old.number == group.number);
                     let wanted = [old(before), replaced].into_iter().flatten();
                     let wanted = wanted.map(SavedGroup::standalone_id).chain([group.number]);
@@ -263,7 +273,8 @@ impl SavedGroups {
         }
     }
 
-    /// Records the groups of a configuration that is in force now.
+    /// Saves the groups of a configuration that has just come into force, and returns how they were
+    /// renumbered. A failed write is logged.
     pub fn save(&mut self, update: GroupUpdate) -> Renumbering {
         if update.groups != self.groups {
             self.groups = update.groups;
@@ -278,7 +289,7 @@ impl SavedGroups {
         update.renumbering
     }
 
-    /// Records the order of each host name's addresses, if it has changed.
+    /// Saves the order in which each host name's addresses are tried, if that order has changed.
     pub(crate) fn save_addresses(&mut self, registry: &GroupRegistry) {
         let mut by_group: HashMap<StickId, BTreeMap<_, _>> = HashMap::new();
         for ((stick_id, host), name) in registry.names() {
@@ -302,7 +313,8 @@ impl SavedGroups {
         }
     }
 
-    /// Whether a host name has more than one address, so that the one in use may change at any time.
+    /// Returns whether any host name has more than one address. If so, the address in use may
+    /// change at any time.
     pub(crate) fn has_several_addresses(&self) -> bool {
         let mut names = self
             .groups
@@ -311,13 +323,14 @@ impl SavedGroups {
         names.any(|addresses| addresses.len() > 1)
     }
 
-    /// Sets the stick ids and lasting orders for the next generation of `config`, which is the one
-    /// in force.
+    /// Stores the saved stick ids and lasting orders in `registry`, before the groups are rebuilt
+    /// from `config`. `config` must be the configuration in force.
     pub(crate) fn apply_to(&self, config: &ProcessSettings, registry: &GroupRegistry) {
         register(&self.groups, config, registry);
     }
 
-    /// The addresses that `discover` had found, each with its service.
+    /// Returns the saved addresses that `discover` had found, each with its service and whether the
+    /// DNS name still listed it.
     pub(crate) fn discovered(&self) -> impl Iterator<Item = ((ServiceId, IpAddr), Presence)> + '_ {
         let in_force = self.groups.iter().filter(|group| !group.is_gone);
         in_force.filter_map(|group| {
@@ -329,23 +342,24 @@ impl SavedGroups {
         })
     }
 
-    /// The lasting order for a group.
+    /// Returns the status that a lasting order gives the group, or `None` if it has no such order.
     pub fn order(&self, id: GroupId) -> Option<Status> {
         let mut groups = self.groups.iter();
         let group = groups.find(|group| group.number == id.0 && !group.is_gone)?;
         group.order.map(LastingOrder::status)
     }
 
-    /// Changes the lasting order for a group; `None` and `Up` end it.
+    /// Sets and saves a group's lasting order. `None` and `Up` end the order.
     ///
     /// # Errors
-    /// When it cannot be written. It applies anyway, but a restart would bring back the previous
-    /// one.
+    /// Fails if the file cannot be written. The new order applies anyway, but a restart would bring
+    /// back the previous order.
     pub fn set_order(&mut self, id: GroupId, order: Option<Status>) -> io::Result<()> {
         self.set_lasting_order(id, order, false)
     }
 
-    /// [`SavedGroups::set_order`] for an operator's order or a hold.
+    /// Sets and saves a group's lasting order, like [`SavedGroups::set_order`]. `is_hold` is true
+    /// if a check with `rise = "manual"` gives the order.
     pub(crate) fn set_lasting_order(
         &mut self,
         id: GroupId,
@@ -359,7 +373,8 @@ impl SavedGroups {
         self.write()
     }
 
-    /// The identities and lasting orders of the groups whose last orders the cluster's log lacks.
+    /// Returns the groups whose latest order has yet to reach the cluster's Raft log. Each entry
+    /// has the group's identity (a hash of its name or targets) and its lasting order.
     pub(crate) fn unsent(&self) -> Vec<(u64, Option<Status>)> {
         let groups = saved_identities(&self.groups).into_iter().zip(&self.groups);
         let unsent = groups.filter(|(_, it)| it.is_unsent);
@@ -368,8 +383,12 @@ impl SavedGroups {
             .collect()
     }
 
-    /// Records the lasting orders of a cluster. `order_of` gets a group's identity, its number unless it is
-    /// gone, and its saved order. It returns the order in force, and whether the log lacks it.
+    /// Updates the saved lasting orders from those of the cluster, and writes the file if they have
+    /// changed.
+    ///
+    /// `order_of` receives a group's identity (a hash of its name or targets), its number unless it
+    /// has been removed, and its saved order. It returns the order in force, and whether that order
+    /// has yet to reach the Raft log.
     pub(crate) fn save_orders(
         &mut self,
         mut order_of: impl FnMut(u64, Option<GroupId>, Option<Status>) -> (Option<Status>, bool),
@@ -398,26 +417,26 @@ impl SavedGroups {
         }
     }
 
-    /// The identities of the groups with a lasting order that are not configured any more, and have this name
-    /// or former number.
+    /// Finds removed groups that still have a lasting order and whose name or former number is
+    /// `wanted`. Returns their identities (hashes of their names or targets).
     pub(crate) fn removed_identities(&self, wanted: &str) -> Vec<u64> {
         let groups = saved_identities(&self.groups).into_iter().zip(&self.groups);
         let found = groups.filter(|(_, it)| it.is_removed_as(wanted) && it.order.is_some());
         found.filter_map(|(identity, _)| identity).collect()
     }
 
-    /// Whether the last write has failed.
+    /// Returns whether the last write of the groups file has failed.
     pub(crate) fn is_unsaved(&self) -> bool {
         self.file.is_unsaved()
     }
 
-    /// Repeats the last write, if it has failed.
+    /// Writes the groups file again if the last write has failed.
     pub(crate) fn retry(&mut self) {
         self.file.retry();
     }
 
-    /// Ends the order for a group that is not configured any more, by its name or its former
-    /// number. `None`: there is no such group.
+    /// Ends the lasting order of a removed group whose name or former number is `wanted`. Returns
+    /// the result of saving the change, or `None` if there is no such group.
     pub fn end_order_of_removed(&mut self, wanted: &str) -> Option<io::Result<()>> {
         let before = self.groups.len();
         self.groups.retain(|group| !group.is_removed_as(wanted));
@@ -434,7 +453,7 @@ impl SavedGroups {
     }
 }
 
-/// The groups of another configuration, matched with the present ones, before it is in force.
+/// The groups of a new configuration that is not yet in force, matched with the saved groups.
 #[derive(Debug)]
 pub struct GroupUpdate {
     groups: Vec<SavedGroup>,
@@ -443,24 +462,26 @@ pub struct GroupUpdate {
 }
 
 impl GroupUpdate {
-    /// Warnings for the operator about renumbered groups.
+    /// Returns the warnings for the operator about renumbered groups.
     pub fn warnings(&self) -> &[String] {
         &self.renumbering.warnings
     }
 
-    /// Empty on a standalone node.
+    /// Returns which groups the new configuration renames or removes, so that their orders in the
+    /// cluster can follow. The result is empty on a standalone node.
     pub(crate) fn identities(&self) -> &IdentityChanges {
         &self.identities
     }
 
-    /// Sets the stick ids and lasting orders for the next generation; `config` is the compared
-    /// configuration.
+    /// Stores the new stick ids and lasting orders in `registry`, before the groups are built from
+    /// `config`. `config` must be the configuration that this update was made for.
     pub(crate) fn apply_to(&self, config: &ProcessSettings, registry: &GroupRegistry) {
         register(&self.groups, config, registry);
     }
 
-    /// Continues with the addresses that were last in use. Call it after [`GroupUpdate::apply_to`],
-    /// before the first generation.
+    /// Restores the saved order of each host name's addresses, so that the same address stays in
+    /// use after a restart. Call this after [`GroupUpdate::apply_to`], and before the groups are
+    /// first built.
     pub(crate) fn restore_addresses(&self, registry: &GroupRegistry) {
         for group in self.groups.iter().filter(|group| !group.is_gone) {
             let stick_id = registry.stick_id(GroupId(group.number));
@@ -470,23 +491,25 @@ impl GroupUpdate {
         }
     }
 
-    /// Gives the groups the stick ids that the cluster has for them.
+    /// Gives the groups the stick ids that the cluster's Raft log has for them.
     pub(crate) fn follow(&mut self, known: &KnownGroups) {
         assign_cluster_ids(&mut self.groups, known);
     }
 
-    /// The stick ids that differ from the configured ids, in a cluster.
+    /// Returns the cluster's stick id for each group whose stick id differs from its configured id.
     pub(crate) fn cluster_ids(&self) -> HashMap<GroupId, StickId> {
         stick_ids(&self.groups, SavedGroup::cluster_id)
     }
 
-    /// The stick ids that differ from the configured ids, on a standalone node.
+    /// Returns the standalone stick id for each group whose stick id differs from its configured
+    /// id.
     pub(crate) fn standalone_ids(&self) -> HashMap<GroupId, StickId> {
         stick_ids(&self.groups, |group| StickId(group.standalone_id()))
     }
 
-    /// Converts a stick id of a standalone node's table to that of a cluster that takes over the
-    /// table. `None`: the group is gone, and another one has this id.
+    /// Converts a stick id of a standalone node's table to the stick id in a cluster that takes
+    /// over the table. Returns `None` if the group has been removed and another group has its id in
+    /// the cluster.
     pub(crate) fn id_in_cluster(&self, stick_id: StickId) -> Option<StickId> {
         let in_force = || self.groups.iter().filter(|group| !group.is_gone);
         if let Some(group) = in_force().find(|group| group.standalone_id() == stick_id.0) {
@@ -497,7 +520,8 @@ impl GroupUpdate {
     }
 }
 
-/// The ids that differ from the numbers, by number.
+/// Returns a map from group number to the stick id that `id` computes. It omits removed groups, and
+/// groups whose stick id equals their number.
 fn stick_ids(groups: &[SavedGroup], id: fn(&SavedGroup) -> StickId) -> HashMap<GroupId, StickId> {
     let in_force = groups.iter().filter(|group| !group.is_gone);
     let ids = in_force.map(|group| (GroupId(group.number), id(group)));
@@ -533,12 +557,14 @@ impl SavedGroup {
         self.stick_id.unwrap_or(self.number)
     }
 
-    /// Whether it has a lasting order, or the log of a cluster has to learn that it has none.
+    /// Returns whether the group has a lasting order, or the end of its order has yet to reach the
+    /// cluster's Raft log.
     fn has_order(&self) -> bool {
         self.order.is_some() || self.is_unsent
     }
 
-    /// Whether it is gone, and had this name or number.
+    /// Returns whether the group has been removed from the configuration, and had the name or
+    /// number `wanted`.
     fn is_removed_as(&self, wanted: &str) -> bool {
         let names = [
             self.name.clone(),
@@ -578,7 +604,8 @@ impl LastingOrder {
     }
 }
 
-/// Reads the groups; a missing file has none. `InvalidData`: it is damaged.
+/// Reads the saved groups. A missing file gives an empty list, and a damaged file gives an
+/// `InvalidData` error.
 fn read_file(file: &KeptFile) -> io::Result<Vec<SavedGroup>> {
     let bytes = match file.read(MAX_FILE_BYTES) {
         Ok(bytes) => bytes,

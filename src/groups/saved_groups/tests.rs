@@ -1,6 +1,7 @@
 use super::*;
 
-/// Groups as `number name target`, a name of `-` being none.
+/// Builds saved groups from lines of the form `number name target...`. The name `-` means that the
+/// group has no name.
 fn groups(lines: &[&str]) -> Vec<SavedGroup> {
     let group = |line: &&str| {
         let words: Vec<&str> = line.split(' ').collect();
@@ -23,7 +24,8 @@ fn groups(lines: &[&str]) -> Vec<SavedGroup> {
     lines.iter().map(group).collect()
 }
 
-/// The new numbers of old groups, and the warnings.
+/// Matches the `new` groups with the `old` groups. Returns the pairs of old and new number, and the
+/// warnings.
 fn compared(old: &[&str], new: &[&str]) -> (Vec<(u32, u32)>, Vec<String>) {
     let renumbering = Renumbering::find(&groups(old), &groups(new), false);
     let numbers = renumbering.numbers.iter().map(|(old, new)| (old.0, new.0));
@@ -42,7 +44,8 @@ fn renumbered_groups_are_recognised_by_name_and_by_targets() {
             ["0 alder A", "1 birch B", "2 cedar C"],
             ["0 birch X", "1 cedar Y"],
         ),
-        // Names that several groups have do not count.
+        // A name that several groups share is ignored, so these groups are matched by their
+        // targets.
         (
             ["0 pine A", "1 pine B", "2 pine C"],
             ["0 pine B", "1 pine C"],
@@ -64,14 +67,14 @@ fn ordinary_changes_are_not_warned_about() {
     let old = ["0 alder A", "1 birch B", "7 - C"];
     for new in [
         &old[..],
-        &["0 alder A", "7 - C"],                          // one is gone
-        &["0 alder A", "1 birch B", "7 - C", "8 oak D"],  // one is new
-        &["0 alder X", "1 birch B", "7 - C"],             // another address
-        &["0 oak A", "1 birch B", "7 - C"],               // another name
-        &["0 oak X", "1 birch B", "7 - Y"],               // other servers
-        &["0 alder A D", "1 birch B", "7 - C"],           // one more target
-        &["0 alder A", "1 birch A", "7 - C"],             // two of one server
-        &["0 alder A", "1 birch B", "7 - C", "8 copy B"], // the same
+        &["0 alder A", "7 - C"],                         // a group is removed
+        &["0 alder A", "1 birch B", "7 - C", "8 oak D"], // a group is added
+        &["0 alder X", "1 birch B", "7 - C"],            // a group gets another address
+        &["0 oak A", "1 birch B", "7 - C"],              // a group gets another name
+        &["0 oak X", "1 birch B", "7 - Y"],              // two groups get other servers
+        &["0 alder A D", "1 birch B", "7 - C"],          // a group gets one more target
+        &["0 alder A", "1 birch A", "7 - C"],            // two groups share a server
+        &["0 alder A", "1 birch B", "7 - C", "8 copy B"], // a new group shares a server
     ] {
         assert_eq!(compared(&old, new).1, [""; 0], "{new:?}");
     }
@@ -86,7 +89,7 @@ fn swapped_targets_and_names_are_warned_about() {
     let (_, warnings) = compared(&old, &["0 birch A", "1 alder B"]);
     assert_eq!(warnings.len(), 2, "{warnings:?}");
     assert!(warnings[0].starts_with("groups.0 (birch) has the name that groups.1 had before"));
-    // Both at once: the numbers were exchanged.
+    // Swapping both names and targets is the same as swapping the groups' numbers.
     let (numbers, warnings) = compared(&old, &["0 birch B", "1 alder A"]);
     assert_eq!(numbers, [(0, 1), (1, 0)]);
     assert_eq!(warnings.len(), 1, "{warnings:?}");
@@ -114,7 +117,7 @@ fn adopt(saved: &mut SavedGroups, text: &str) {
     saved.save(saved.update_for(&config(text)));
 }
 
-/// The numbers that the stick table has for the groups in force.
+/// Returns the number and the standalone stick id of each configured group.
 fn stick_ids(saved: &SavedGroups) -> Vec<(u32, u32)> {
     let groups = saved.groups.iter().filter(|group| !group.is_gone);
     groups
@@ -135,10 +138,11 @@ fn a_renumbered_group_keeps_its_stick_id() {
     };
     assert_eq!(adopt(&[(0, 1), (1, 2), (2, 3)]), [(0, 0), (1, 1), (2, 2)]);
     assert_eq!(adopt(&[(0, 2), (1, 3)]), [(0, 1), (1, 2)]);
-    // A new one has a number that is nobody's.
+    // The new group 2 gets the unused stick id 3, because stick id 2 is taken.
     assert_eq!(adopt(&[(0, 2), (1, 3), (2, 4)]), [(0, 1), (1, 2), (2, 3)]);
     assert_eq!(adopt(&[(0, 1), (1, 2), (2, 3)]), [(0, 0), (1, 1), (2, 2)]);
-    // Another server with the same number has its clients, as ever.
+    // A new server that replaces group 1 under the same number inherits the group's stick id, and
+    // so its clients.
     assert_eq!(adopt(&[(0, 1), (1, 9), (2, 3)]), [(0, 0), (1, 1), (2, 2)]);
 }
 
@@ -154,7 +158,8 @@ fn a_start_in_a_cluster_keeps_the_stick_ids_of_the_standalone_table() {
     let numbers = |update: &GroupUpdate| [0, 1].map(|id| update.id_in_cluster(StickId(id)));
     let (first, second) = (Some(StickId(0)), Some(StickId(1)));
 
-    // A table of a version that did not write this file.
+    // Without a groups file, as after a version that did not write it, the stick ids stay
+    // unchanged.
     let mut saved = SavedGroups::load(&save).unwrap();
     let update = saved.update_for(&config(&in_cluster));
     assert_eq!(numbers(&update), [first, second]);
@@ -164,7 +169,8 @@ fn a_start_in_a_cluster_keeps_the_stick_ids_of_the_standalone_table() {
         &format!("[groups.0]\n{alder}[groups.1]\n{birch}"),
     );
     adopt(&mut saved, &alone);
-    // The cluster does not form, so that the table is there at the update start as well.
+    // Restart several times without the cluster forming. The standalone table remains, so its ids
+    // must be converted alike at every start.
     for _ in 0..3 {
         let mut saved = SavedGroups::load(&save).unwrap();
         let config = config(&in_cluster);
@@ -203,7 +209,7 @@ fn an_order_stays_with_its_group_and_waits_for_a_removed_one() {
         "the other group has that number"
     );
 
-    // Another process finds it, and so does the group when it is back.
+    // The order survives a restart, and applies again when its group returns under a new number.
     let mut saved = SavedGroups::load(&save).unwrap();
     adopt(
         &mut saved,
@@ -240,7 +246,9 @@ fn a_damaged_file_is_set_aside_and_an_unreadable_one_stays() {
     assert!(error.to_string().contains("sticks.groups"), "{error}");
 }
 
-/// The ids of a node's groups. Both lists are `stick id: group`; the node's ids may be `?`.
+/// Returns the stick ids that a node chooses for its groups. `known` lists the groups in the
+/// cluster's log, and `node` the node's groups, each as `stick id: group`. An id of `?` means none
+/// yet. `own` lists the ids that the node has written to the log.
 fn cluster_ids(known: &[&str], own: &[u32], node: &[&str]) -> Vec<u32> {
     let read = |line: &&str| {
         let (id, group) = line.split_once(": ").unwrap();
@@ -262,18 +270,21 @@ fn cluster_ids(known: &[&str], own: &[u32], node: &[&str]) -> Vec<u32> {
 
 #[test]
 fn every_node_finds_the_ids_that_the_cluster_has_for_its_groups() {
-    // One node has the new file, and another still has A as group 0.
+    // The log has groups from two configurations: one node has B and C as groups 0 and 1, and
+    // another node still has A as group 0.
     let known = ["1: 0 - B", "2: 1 - C", "0: 0 - A"];
     let all = [0, 1, 2];
     for (own, node, ids) in [
-        // A new node, with either file.
+        // A new node gets the ids from the log, whichever of the two configurations it has.
         (&[][..], &["0: 0 - B", "1: 1 - C"][..], &[1, 2][..]),
         (&[], &["0: 0 - A", "1: 1 - B", "2: 2 - C"], &[0, 1, 2]),
-        // Another server in place of C, and one more.
+        // Server X replaces C as group 1 and inherits its id. The added server Y gets its number as
+        // its id.
         (&[], &["?: 0 - B", "?: 1 - X", "?: 7 - Y"], &[1, 2, 7]),
-        // The node has replaced and renumbered C while it was alone.
+        // The node has replaced C by X and renumbered that group while it had no leader. The group
+        // keeps its id.
         (&all, &["1: 0 - B", "2: 5 - X"], &[1, 2]),
-        // A wiped node must not take the id of C for its group 2.
+        // A node whose disk was wiped must not give its group 2 the id 2, which belongs to C.
         (&[], &["0: 0 - B", "1: 1 - C", "2: 2 - X"], &[1, 2, 1 << 31]),
     ] {
         let found = cluster_ids(&known, own, node);
