@@ -1,5 +1,5 @@
-//! The identity of a check: a hash of its definition. It is the same after a reload, after a
-//! restart and on every node.
+//! Identifies a health check by a hash of its definition. The hash stays the same across reloads
+//! and restarts, and is the same on every node.
 
 use std::fmt::{self, Write};
 
@@ -8,13 +8,15 @@ use sha2::{Digest, Sha256};
 use crate::config::{CheckHeader, HealthCheck, HttpCheck, Protocol};
 use crate::groups::StickId;
 
-/// A check, identified by the hash of its definition. Shown as 16 hexadecimal digits.
+/// The id of a health check: a hash of its definition. It is displayed as 16 hexadecimal digits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct CheckId(pub u64);
 
 impl CheckId {
-    /// The id of a definition: every key counts. Saved states and the votes of other versions depend
-    /// on it, so a key that is added to the program must add nothing while it has its default.
+    /// Returns the id of a check, which depends on every setting of the check.
+    ///
+    /// Saved states and the votes of nodes with other versions rely on this hash. So a newly added
+    /// setting must not change the hash while the setting has its default value.
     pub fn of(check: &HealthCheck) -> CheckId {
         let HealthCheck {
             fall,
@@ -46,22 +48,22 @@ impl fmt::Display for CheckId {
     }
 }
 
-/// One check of one group. Groups with equal checks have different keys.
+/// Identifies one check of one group. The same check on two groups has two different keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct CheckKey {
-    /// The group.
+    /// The stick id of the checked group.
     pub(crate) group: StickId,
-    /// The check.
+    /// The hash of the check's definition.
     pub check: CheckId,
 }
 
-/// The part of a definition that decides what is sent and expected. Definitions that differ only in
-/// thresholds, times or `fall_action` have the same one.
+/// A hash of the settings that decide what a check sends and expects. Checks that differ only in
+/// `rise`, `fall`, `interval`, `timeout` or `fall_action` have the same `ProbeId`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ProbeId(u64);
 
 impl ProbeId {
-    /// The id of a definition's probe.
+    /// Returns the hash of the settings that decide what `check` sends and expects.
     pub fn of(check: &HealthCheck) -> ProbeId {
         ProbeId(hash(&probe_text(check)))
     }
@@ -70,7 +72,8 @@ impl ProbeId {
 fn probe_text(check: &HealthCheck) -> String {
     let mut text = String::new();
     put(&mut text, "port", format_args!("{:?}", check.port));
-    // A header that comes from the group's settings is not part of the check.
+    // Hash the PROXY protocol header only if the check sets it. A header inherited from the group
+    // is not part of the check.
     if let CheckHeader::Given(header) = check.send_proxy {
         put(&mut text, "send_proxy", format_args!("{header:?}"));
     }
@@ -95,7 +98,8 @@ fn probe_text(check: &HealthCheck) -> String {
             tls_name,
             tls_ca_file,
             tls_verify,
-            // Nodes vote on the same check while their CA files differ.
+            // Leave out the CA certificates, so that nodes with different CA files still vote on
+            // the same check.
             authorities: _,
         } = http;
         put(&mut text, "http_target", target);
@@ -136,8 +140,8 @@ fn probe_text(check: &HealthCheck) -> String {
     text
 }
 
-/// Adds a line for a key. The value's length comes first, so that no two definitions have equal
-/// texts.
+/// Appends a line with a setting's key and value to the text that is hashed. The line includes the
+/// value's length, so that two different definitions never give the same text.
 fn put(text: &mut String, key: &str, value: impl fmt::Display) {
     let value = value.to_string();
     writeln!(text, "{key} {} {value}", value.len()).expect("writing to a String cannot fail");
@@ -167,7 +171,7 @@ mod tests {
 
     #[test]
     fn the_hash_is_the_same_in_every_build() {
-        // State files and nodes of other versions use these numbers.
+        // These hashes must never change, because state files and nodes of other versions use them.
         assert_eq!(
             CheckId::of(&tcp_check(TIMEOUT)).to_string(),
             "5f119204204fc0f9"

@@ -1,4 +1,4 @@
-//! The past results of a target, for statistics. Nothing is decided by them.
+//! Records the past check results of a target. They are used only for statistics.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -9,41 +9,42 @@ use crate::util::histogram::Histogram;
 
 use super::probe::Outcome;
 
-/// Results kept for each target.
+/// The number of recent results that are kept for each target.
 pub const MAX_HISTORY: usize = 30;
-/// Characters kept of the last error.
+/// The maximum number of characters that are kept of a target's last error message.
 const MAX_ERROR_CHARS: usize = 1024;
 
-/// Buckets for the durations of checks.
+/// The upper bounds of the histogram buckets for the durations of checks, in microseconds.
 const BOUNDS_US: &[u64] = &[
     500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 500_000, 1_000_000,
     2_500_000, 5_000_000, 10_000_000, 30_000_000,
 ];
 
-/// The result of a check.
+/// The result of one run of a health check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum CheckResult {
-    /// The target works.
+    /// The target passed the check.
     Passed,
-    /// The target does not work.
+    /// The target failed the check.
     Failed,
     /// This host could not run the check; the target may be fine.
     NotRun,
 }
 
-/// One past check.
+/// One past run of a health check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub(super) struct PastCheck {
     pub result: CheckResult,
-    /// Zero if nothing was sent.
+    /// How long the run took. It is zero if nothing was sent, as when the host name did not
+    /// resolve.
     pub took: Duration,
-    /// When it ended.
+    /// When the run ended.
     pub at: Millis,
 }
 
-/// The results of one target of one check.
+/// The counts and recent results of one health check at one target.
 #[derive(Clone, Debug, Default, serde::Serialize, serde::Deserialize)]
 pub(super) struct TargetHistory {
     pub passed: u64,
@@ -55,7 +56,7 @@ pub(super) struct TargetHistory {
 }
 
 impl TargetHistory {
-    /// Adds the result of a check that ended at `at`.
+    /// Records the result of a run that ended at the time `at`.
     pub fn note(&mut self, outcome: &Outcome, took: Duration, at: Millis) {
         let (result, error) = match outcome {
             Outcome::Passed => (CheckResult::Passed, None),
@@ -77,18 +78,19 @@ impl TargetHistory {
     }
 }
 
-/// How long checks took that passed or failed, by protocol.
+/// Histograms of how long health checks took, one for each kind of check. Runs that this host could
+/// not perform are left out.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Durations {
-    /// TCP checks.
+    /// The durations of checks over TCP or a Unix socket, other than HTTP checks.
     pub tcp: Histogram,
-    /// HTTP checks.
+    /// The durations of HTTP checks without TLS.
     pub http: Histogram,
-    /// HTTPS checks.
+    /// The durations of HTTPS checks.
     pub https: Histogram,
-    /// UDP checks.
+    /// The durations of UDP checks.
     pub udp: Histogram,
-    /// Checks that run a program.
+    /// The durations of checks that run a program.
     pub command: Histogram,
 }
 
@@ -105,7 +107,7 @@ impl Default for Durations {
 }
 
 impl Durations {
-    /// Each histogram with its name.
+    /// Returns each histogram with the name of its kind of check.
     pub(super) fn by_protocol(&mut self) -> [(&'static str, &mut Histogram); 5] {
         let Durations {
             tcp,
@@ -123,7 +125,7 @@ impl Durations {
         ]
     }
 
-    /// Counts one check.
+    /// Adds the duration of one run to the histogram for that kind of check.
     pub(super) fn note(&mut self, definition: &HealthCheck, took: Duration) {
         match &definition.http {
             None if definition.command.is_some() => self.command.note(took),

@@ -6,24 +6,25 @@
 //!          └──────── run by the scheduler ─────────┘
 //! ```
 //!
-//! On a standalone node, a group's status follows from what this node found. In a cluster the nodes
-//! vote ([`votes`]). States are saved, so a group that was out is still out after a restart.
+//! On a standalone node, a group's status follows from this node's own results. In a cluster the
+//! nodes vote ([`votes`]). The states of the checks are saved, so a group that was out is still out
+//! after a restart.
 //!
 //! [`Prepared`] holds the checks before they start, [`Health`] runs them, and [`Reload`] replaces
-//! them with those of another configuration.
+//! them with the checks of a new configuration.
 
-mod check_id; // which check is the same after a reload, a restart or on another node
+mod check_id; // identifies a check across reloads, restarts and nodes
 mod checks; // the state of all checks, and the groups' statuses
 mod history; // past results, for statistics
-mod plan; // what to check under a configuration
+mod plan; // lists the checks and targets of a configuration
 mod pool; // the threads that run checks
-mod probe; // one check of one target: connect, steps, HTTP, HTTPS
-mod save; // the state file
+mod probe; // runs one check of one target: connect, steps, HTTP, HTTPS
+mod save; // saves the states of the checks to a file
 mod scheduler; // the thread that starts checks and applies their results
-mod streak; // rise and fall
-mod timetable; // when each target is due
-mod timing; // durations and deadlines without pauses of this process
-mod view; // the checks as statistics see them
+mod streak; // counts results in a row for `rise` and `fall`
+mod timetable; // tracks when each target is checked next
+mod timing; // measures time, leaving out pauses of this process
+mod view; // read-only access to the checks, for statistics
 pub mod votes; // how the nodes of a cluster agree on the state of a check
 
 #[cfg(test)]
@@ -59,13 +60,14 @@ pub use save::SaveError;
 pub use streak::CheckState;
 pub use view::{CheckView, HealthView, PastCheckView, TargetLimits, TargetView};
 
-/// The most targets that wait to be checked because a client's connection failed. Beyond it,
-/// targets are checked at their usual interval.
+/// The maximum number of targets that may be queued for an early check because a client's connect
+/// failed. Further targets are checked at their usual interval.
 pub const QUEUE_FAILED_TARGETS: usize = 1024;
-/// Checks may take one in this many of the process's descriptors.
+/// Health checks may use at most 1/`DESCRIPTOR_SHARE` of the process's file descriptors.
 const DESCRIPTOR_SHARE: usize = 8;
 
-/// Health checks before they start: the first plan, with the states of the previous process.
+/// Health checks that have not started yet: the checks of the first configuration, with the states
+/// restored from the previous process.
 #[derive(Debug)]
 pub struct Prepared {
     checks: Checks,
@@ -74,41 +76,45 @@ pub struct Prepared {
     lock: Option<PathLock>,
 }
 
-/// What running checks need from the rest of the process.
+/// The parts of the process that running health checks need.
 pub struct Dependencies {
     /// Resolves the targets' host names.
     pub names: Arc<Resolver>,
     /// The process's clock.
     pub clock: Clock,
-    /// Called for every change of a state.
+    /// Called whenever a check or one of its targets changes between passing and failing.
     pub on_change: OnChange,
-    /// Targets that a client's connection has failed to reach. They are checked at once.
+    /// Receives the targets that a client has failed to connect to, so that they can be checked
+    /// early.
     pub failed_targets: Receiver<Arc<TargetState>>,
-    /// The process's limit on descriptors.
+    /// The process's limit on open file descriptors.
     pub descriptor_limit: usize,
-    /// In a cluster: where the nodes vote. Otherwise this node decides alone.
+    /// The connection to the cluster's votes on health checks. With `None`, only this node's own
+    /// results are used.
     pub votes: Option<HealthVotes>,
-    /// Where the threads' loops are registered for the watchdog.
+    /// The registry in which the health threads register their loops for the watchdog.
     pub watched_loops: WatchedLoops,
 }
 
-/// Running health checks.
+/// A handle to the running health checks and their threads.
 #[derive(Debug)]
 pub struct Health {
     checks: Arc<SharedChecks>,
     clock: Clock,
     saver: Arc<Saver>,
-    /// The scheduler stops when this is dropped.
+    /// Notifies the scheduler of reloads and changed host names. The scheduler stops when this
+    /// sender is dropped.
     reloads: Sender<Change>,
     names: Arc<Resolver>,
     scheduler: JoinHandle<()>,
     votes: Option<VoteThread>,
     descriptor_limit: usize,
-    /// Released when everything is saved.
+    /// The lock on the state file. It is released after the final save.
     lock: Option<PathLock>,
 }
 
-/// The checks of a configuration that is about to be put in force. Dropping it changes nothing.
+/// The health checks of a new configuration, ready to replace the running checks. Dropping this
+/// value cancels the reload and changes nothing.
 #[derive(Debug)]
 pub struct Reload<'a> {
     health: &'a Health,
@@ -117,7 +123,7 @@ pub struct Reload<'a> {
     plan: Plan,
 }
 
-/// Health checks cannot be started.
+/// Why the health checks cannot be started.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// Another process uses the state file.
@@ -129,10 +135,11 @@ pub enum StartError {
 }
 
 impl Prepared {
-    /// The checks of a plan, all passing. No file is touched yet.
+    /// Prepares the checks of a plan, with every check passing. The state file at `path` is not
+    /// touched yet.
     ///
     /// # Errors
-    /// The system cannot start a thread.
+    /// Fails if the system cannot start a thread.
     pub fn new(plan: impl Into<Plan>, path: &Path) -> Result<Prepared, StartError> {
         let plan = plan.into();
         Ok(Prepared {
@@ -143,12 +150,12 @@ impl Prepared {
         })
     }
 
-    /// Locks the state file at `path`, and continues with the states that an earlier process has
-    /// `handed` over or else saved there: a group that was out is out from the start. If the file
-    /// cannot be used, that is logged and all checks start anew.
+    /// Locks the state file at `path`, and restores the states of the previous process, so that a
+    /// group that was out stays out. The states come from `handed` after an upgrade, and otherwise
+    /// from the file. If the file is unusable, an error is logged and all checks start as passing.
     ///
     /// # Errors
-    /// Another process uses the path.
+    /// Fails if another process has locked the state file.
     pub fn restore(&mut self, path: &Path, handed: Option<HandedChecks>) -> Result<(), StartError> {
         self.lock = match lock_path(path) {
             Ok(lock) => Some(lock),
@@ -167,8 +174,8 @@ impl Prepared {
                 path.display()
             );
         }
-        // After a crash, the next process must not restore streaks that have ended, or removed
-        // checks.
+        // Rewrite the file now, so that after a crash the next process does not restore outdated
+        // counts of results in a row, or checks that have been removed.
         let current = self.checks.saved(SaveMode::Running);
         if !saved.is_empty() && current != saved {
             self.saver.save(current);
@@ -176,15 +183,15 @@ impl Prepared {
         Ok(())
     }
 
-    /// The plan of the configuration.
+    /// Returns the plan that these checks were prepared from.
     pub fn plan(&self) -> &Plan {
         &self.plan
     }
 
-    /// Starts the checks.
+    /// Starts the threads that run the checks.
     ///
     /// # Errors
-    /// The system cannot start a thread.
+    /// Fails if the system cannot start a thread.
     pub fn start(self, mut dependencies: Dependencies) -> Result<Health, StartError> {
         let (clock, descriptor_limit) = (dependencies.clock, dependencies.descriptor_limit);
         let votes = dependencies.votes.take();
@@ -224,14 +231,16 @@ impl Prepared {
 }
 
 impl Health {
-    /// Prepares the checks of another configuration. Until it is applied or dropped, results wait:
-    /// no state changes between the plan and its start. Statistics don't wait.
+    /// Prepares the checks of a new configuration. Until the returned [`Reload`] is applied or
+    /// dropped, new check results are held back, so that the copied states cannot become outdated.
+    /// Statistics can still be read meanwhile.
     pub fn prepare_reload(&self, plan: impl Into<Plan>) -> Reload<'_> {
         let plan = plan.into();
         let writer = self.checks.write();
         let mut next = writer.checks().for_plan(&plan);
         next.follow_names(|host| addresses_of(&self.names, host));
-        // The cluster may have voted already on checks that are new on this node.
+        // Apply the latest votes, because the cluster may already have voted on checks that are new
+        // on this node.
         if let Some(votes) = &self.votes
             && let Some(applied) = votes.shared.applied()
         {
@@ -245,7 +254,8 @@ impl Health {
         }
     }
 
-    /// Votes by other stick ids from now on. See [`Plan::with_cluster_ids`].
+    /// Replaces the stick ids under which this node votes on its groups' checks. See
+    /// [`Plan::with_cluster_ids`].
     pub(crate) fn set_cluster_ids(&self, ids: HashMap<GroupId, StickId>) {
         self.checks.write().checks().cluster_ids = ClusterIds(ids);
         if let Some(votes) = &self.votes {
@@ -253,45 +263,50 @@ impl Health {
         }
     }
 
-    /// Checks the new addresses of host names at once. Call it before clients are sent there.
+    /// Takes over the current addresses of host names, and checks a target at once if its name now
+    /// leads to an unchecked server. Call this before clients are sent to the new addresses.
     pub(crate) fn follow_names(&self) {
         let lookup = |host: &str| addresses_of(&self.names, host);
         self.checks.write().checks().follow_names(lookup);
-        // Cannot fail: the scheduler runs until `Health` is dropped.
+        // Ignore the result: sending cannot fail, because the scheduler runs until `Health` is
+        // dropped.
         let _ = self.reloads.send(Change::Names);
     }
 
-    /// Calls `hold` for each group that a check with `rise = "manual"` has taken out since the last time.
+    /// Calls `hold` with the group and its status for each group that a check with
+    /// `rise = "manual"` has taken out since the last call.
     pub(crate) fn hold_fallen(&self, mut hold: impl FnMut(GroupId, Status)) {
         let falls = self.checks.read().falls();
         for (group, status) in falls {
             hold(group, status);
-            self.checks.write().checks().forget_falls(group);
+            self.checks.write().checks().clear_pending_hold(group);
         }
     }
 
-    /// Whether the group's failure is not that of this node's network.
+    /// Returns whether the group's failure is known not to be caused by this node's own network.
     pub(crate) fn is_certain(&self, group: GroupId) -> bool {
         self.checks.read().is_certain(group)
     }
 
-    /// Whether the last run of this check has failed, or another check takes the group out.
+    /// Returns whether the last run of `check` has failed for the group, or any failing check keeps
+    /// the group out.
     pub(crate) fn has_failed(&self, group: GroupId, check: &HealthCheck) -> bool {
         self.checks.read().has_failed(group, check)
     }
 
-    /// Whether a failing check has found that the group's server takes no connections.
+    /// Returns whether a failing check has found that the group's server accepts no connections.
     pub(crate) fn finds_dead(&self, group: GroupId) -> bool {
         self.checks.read().finds_dead(group)
     }
 
-    /// Stops the checks without waiting for those that are running, and saves their states.
+    /// Stops the health checks and saves their states. Does not wait for checks that are still
+    /// running.
     ///
     /// # Errors
-    /// The states could not be saved.
+    /// Fails if the states could not be saved.
     pub fn stop(self) -> Result<(), SaveError> {
         drop(self.reloads);
-        // A panic in a thread ends the process, so there is no error to handle here.
+        // Ignore the result of the join, because a panic in any thread ends the whole process.
         let _ = self.scheduler.join();
         probe::kill_running_commands();
         if let Some(votes) = self.votes {
@@ -311,17 +326,18 @@ impl Health {
 }
 
 impl Reload<'_> {
-    /// The plan of the configuration.
+    /// Returns the plan of the new configuration.
     pub fn plan(&self) -> &Plan {
         &self.plan
     }
 
-    /// The most descriptors, and threads, that its checks take.
+    /// Returns the maximum number of file descriptors, and of threads, that the new checks will
+    /// use.
     pub fn descriptors(&self) -> usize {
         descriptors(&self.plan, self.health.descriptor_limit)
     }
 
-    /// Replaces the running checks.
+    /// Replaces the running checks with the checks of the new configuration.
     pub fn apply(self) {
         let max_threads = self.descriptors();
         let saved = self.next.saved(SaveMode::Running);
@@ -330,7 +346,8 @@ impl Reload<'_> {
         if let Some(votes) = &self.health.votes {
             votes.shared.wake();
         }
-        // Cannot fail: the scheduler runs until `Health` is dropped.
+        // Ignore the result: sending cannot fail, because the scheduler runs until `Health` is
+        // dropped.
         let _ = self.health.reloads.send(Change::Reload(Reloaded {
             connect: self.plan.connect,
             max_threads,
@@ -338,7 +355,8 @@ impl Reload<'_> {
     }
 }
 
-/// The most descriptors, and threads, that the checks of a plan take if the process has `limit`.
+/// Returns the maximum number of file descriptors, and of threads, that the checks of `plan` use.
+/// `limit` is the process's limit on open descriptors.
 pub fn descriptors(plan: &Plan, limit: usize) -> usize {
     let most = MAX_THREADS.min(limit / DESCRIPTOR_SHARE);
     plan.target_count().min(most)

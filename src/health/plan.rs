@@ -1,4 +1,4 @@
-//! What is to be checked under one configuration.
+//! Derives from a configuration which checks run against which targets.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use crate::net::bind_source::SourceAddresses;
 use super::check_id::CheckId;
 use super::checks::ClusterIds;
 
-/// The checks of a configuration, before they start.
+/// The health checks and their targets that one configuration calls for.
 #[derive(Debug)]
 pub struct Plan {
     pub(super) groups: BTreeMap<GroupId, PlannedGroup>,
@@ -22,12 +22,14 @@ pub struct Plan {
     pub(super) cluster_ids: ClusterIds,
 }
 
-/// How checks connect to their targets.
+/// The source addresses that checks connect from, and the addresses that they must not connect to.
 #[derive(Clone, Debug)]
 pub(super) struct ConnectOptions {
-    /// Addresses that are never checked: this process would be checking itself.
+    /// This process's own TCP listeners. They are never checked, because the process would be
+    /// checking itself.
     pub own_listeners: Arc<OwnListeners>,
-    /// The same for UDP checks.
+    /// This process's own UDP listeners. They are never checked, because the process would be
+    /// checking itself.
     pub own_udp_listeners: Arc<OwnListeners>,
     /// The source addresses of each group's checks.
     sources: HashMap<GroupId, Arc<SourceAddresses>>,
@@ -39,46 +41,48 @@ impl ConnectOptions {
     }
 }
 
-/// The checks of one group.
+/// The health checks that a configuration gives one group.
 #[derive(Debug)]
 pub(super) struct PlannedGroup {
-    /// The group's id in the stick table. It stays when a reload renumbers the group.
+    /// The group's id in the stick table. It stays the same when a reload renumbers the group.
     pub stick_id: StickId,
-    /// The status that follows from the checks, shared with the proxy.
+    /// The status that the checks give the group, shared with the proxy.
     pub status: Arc<SharedStatus>,
-    /// Its address has left the name of `discover`. That counts like a check that drains it.
+    /// Whether the DNS name of `discover` no longer lists the group's address. If so, the group is
+    /// drained as if a check had failed.
     pub has_left: bool,
-    /// What messages call it.
+    /// The group's number or name, as shown in messages.
     pub handle: String,
-    /// In the order of the file, without duplicates.
+    /// The group's checks in the order of the configuration file, without duplicates.
     pub checks: Vec<PlannedCheck>,
 }
 
-/// One check.
+/// One health check of a group, with the targets that it runs against.
 #[derive(Debug)]
 pub(super) struct PlannedCheck {
     pub id: CheckId,
     pub definition: Arc<HealthCheck>,
     /// The PROXY protocol header that each connection of the check starts with.
     pub send_proxy: Option<ProxyHeader>,
-    /// Over UDP, each datagram starts with it.
+    /// Whether a UDP check puts the PROXY protocol header before every datagram, not only the
+    /// first.
     pub repeats_header: bool,
-    /// Without duplicates.
+    /// The addresses that the check runs against, without duplicates.
     pub targets: Vec<PlannedTarget>,
 }
 
-/// One target of a check.
+/// One address that a health check runs against.
 #[derive(Debug)]
 pub(super) struct PlannedTarget {
-    /// The address that is checked, with the check's own port if it has one.
+    /// The address to check. If the check has its own `port`, this address has that port.
     pub target: TargetAddr,
-    /// The targets of the portmap that it stands for.
+    /// The targets of the group's portmap that the check of this address covers.
     pub serves: Vec<PortRange>,
 }
 
 impl Plan {
-    /// Sets the groups' ids in the stick table, if they differ from those in the file. By them a
-    /// reload or restart finds the state of each check.
+    /// Sets the standalone stick ids of the groups whose stick id differs from their configured id.
+    /// After a reload or restart, the state of each check is found by its group's stick id.
     #[must_use]
     pub(crate) fn with_standalone_ids(mut self, stick_ids: &HashMap<GroupId, StickId>) -> Plan {
         for (id, group) in &mut self.groups {
@@ -87,7 +91,8 @@ impl Plan {
         self
     }
 
-    /// Sets the stick ids of a cluster, if they differ from the ids in the file.
+    /// Sets the stick ids under which the cluster votes, for the groups whose stick id differs from
+    /// their configured id.
     pub(crate) fn with_cluster_ids(self, cluster_ids: HashMap<GroupId, StickId>) -> Plan {
         Plan {
             cluster_ids: ClusterIds(cluster_ids),
@@ -95,8 +100,8 @@ impl Plan {
         }
     }
 
-    /// The status that a group's checks lead to. It changes with their results while the plan is in
-    /// force.
+    /// Returns the shared status that a group's checks set. It follows the checks' results while
+    /// the plan is in force.
     pub fn status(&self, group: GroupId) -> Arc<SharedStatus> {
         match self.groups.get(&group) {
             Some(planned) => Arc::clone(&planned.status),
@@ -104,7 +109,7 @@ impl Plan {
         }
     }
 
-    /// The number of targets, counted once for each check of them.
+    /// Returns the number of pairs of a check and a target, over all groups.
     pub fn target_count(&self) -> usize {
         let checks = self.groups.values().flat_map(|group| &group.checks);
         checks.map(|check| check.targets.len()).sum()
@@ -161,11 +166,11 @@ fn planned(group: &GroupSettings) -> PlannedGroup {
     }
 }
 
-/// The addresses that a check connects to, without duplicates.
+/// Returns the addresses that a check connects to, without duplicates.
 ///
 /// Ports of a range are often open only at times, such as the passive ports of an FTP server. So if
-/// a group also has single ports at a host, only these are checked, and the first of them stands
-/// for all ranges there. This does not concern checks with a port of their own.
+/// a group also has single ports at a host, only the single ports are checked, and the first single
+/// port covers all ranges at that host. This rule does not apply to a check with its own `port`.
 fn checked_targets(
     group: &GroupSettings,
     check: &HealthCheck,
@@ -207,7 +212,8 @@ fn checked_targets(
             (range.first..=last).for_each(|port| _ = add(&mut targets, range.part(port, port)));
         }
     }
-    // A client that fails at a target of the other protocol triggers this check too.
+    // Let the check also cover the group's targets of the other protocol, so that a client's
+    // failure at such a target triggers an early check too.
     for range in group.targets_of(check.protocol.other()).ranges() {
         if !check.targets_in(group).ranges().contains(range) {
             let position = first_at_host
@@ -225,8 +231,8 @@ mod tests {
     use super::*;
     use crate::config::valid;
 
-    /// The targets that the check of group 1 has under this configuration, each with the number of
-    /// configured targets that it stands for.
+    /// Returns the checked addresses of group 1's first check under this configuration, each with
+    /// the number of configured targets that it covers.
     fn planned_targets(ports: &str, portmap: &str, check: &str) -> Vec<(String, usize)> {
         let text = format!(
             "ports = {ports}\nexpiration = 10\n[groups.1]\nportmap = {portmap}\n\
@@ -247,7 +253,8 @@ mod tests {
             .collect()
     }
 
-    /// The passive ports of an FTP server are open only during transfers.
+    /// A range is not checked if its host also has single ports, because ports such as the passive
+    /// ports of an FTP server are open only during transfers.
     #[test]
     fn single_ports_stand_for_the_ranges_of_their_host() {
         let at = |port: u16, serves| (format!("192.0.2.1:{port}"), serves);
@@ -260,13 +267,15 @@ mod tests {
             planned_targets("[21, \"30000-30099\"]", host, "port = 8080"),
             [at(8080, 101)]
         );
-        // Ports that are listed one by one are all checked, and so is a range without single ports.
+        // Individually listed ports are all checked. If there are no single ports, every port of a
+        // range is checked too.
         assert_eq!(
             planned_targets("[21, 5280, 5281, 5282]", host, ""),
             [21, 5280, 5281, 5282].map(|port| at(port, 1))
         );
         assert_eq!(planned_targets("[\"30000-30099\"]", host, "").len(), 100);
-        // The number of ports and the start of the range make no difference.
+        // Ten consecutive single ports are not treated as a range, and a short range right after a
+        // single port is still treated as a range.
         let ten: Vec<u16> = (5280..5290).collect();
         assert_eq!(planned_targets(&format!("{ten:?}"), host, "").len(), 10);
         assert_eq!(planned_targets("[21, \"22-24\"]", host, ""), [at(21, 4)]);
@@ -311,7 +320,7 @@ mod tests {
         let checks = plan.groups[&GroupId(1)].checks.iter();
         let targets = checks.flat_map(|check| &check.targets);
         let targets: Vec<String> = targets.map(|target| target.target.to_string()).collect();
-        // The third check repeats the first.
+        // The third check is identical to the first, so it adds no targets.
         assert_eq!(
             targets,
             [

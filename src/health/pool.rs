@@ -1,9 +1,9 @@
-//! The threads that run checks, each one check at a time.
+//! A pool of threads that run health checks. Each thread runs one check at a time.
 //!
-//! Only the scheduler changes their number. A thousand quick checks share a few threads. A check
-//! that hangs blocks its thread until its timeout, so threads are added when checks wait and
-//! results stop coming. If results do come, the checks wait for a busy processor, and more threads
-//! would make that worse.
+//! Only the scheduler changes the number of threads. A thousand quick checks share a few threads. A
+//! check that hangs blocks its thread until its timeout, so threads are added when checks are
+//! queued and results stop arriving. If results still arrive, the queue is caused by a busy
+//! processor, and more threads would make that worse.
 
 use std::io;
 use std::sync::Arc;
@@ -21,41 +21,43 @@ use super::checks::TargetKey;
 use super::probe::{Outcome, Probe};
 use super::timing::Stopwatch;
 
-/// The most threads, whatever the number of checks. Each running check takes a thread and a
-/// descriptor.
+/// The maximum number of check threads, however many checks there are. Each running check uses one
+/// thread and one file descriptor.
 pub const MAX_THREADS: usize = 1024;
-/// This many threads are started without waiting.
+/// The number of threads that the pool starts as soon as checks need them, without first waiting
+/// for `MAX_WAIT`.
 const INITIAL_THREADS: usize = 2;
-/// How long checks may wait for a thread before more are started.
+/// How long checks may wait for a free thread before the pool considers starting more threads.
 const MAX_WAIT: Duration = Duration::from_millis(5);
-/// How often threads are ended that were not needed since the last time.
+/// The interval at which the pool ends the threads that it did not need during the last interval.
 const REVIEW_INTERVAL: Duration = Duration::from_secs(2);
-/// Small, as probes keep their buffers on the heap.
+/// The stack size of a check thread. It is small, because checks keep their buffers on the heap.
 const STACK_BYTES: usize = 256 * 1024;
 
-/// One check to run.
+/// One run of a health check, queued for a thread of the pool.
 #[derive(Debug)]
 pub(super) struct Job {
     pub key: TargetKey,
     pub probe: Arc<Probe>,
-    /// At least one; a host name may have several.
+    /// The addresses to try, in order. There is at least one, and a host name may have several.
     pub endpoints: Vec<Endpoint>,
-    /// A UDP target of the group on the same host.
+    /// The state of the group's UDP target on the checked host, if there is one. The check and the
+    /// UDP sessions share their observations through it.
     pub udp: Option<Arc<TargetState>>,
     pub sources: Arc<SourceAddresses>,
     pub clock: Clock,
-    /// Started when the job was submitted.
+    /// Measures the time since the job was submitted to the pool.
     pub submitted: Stopwatch,
 }
 
-/// A check that has ended.
+/// The outcome and timing of one finished run of a health check.
 #[derive(Debug)]
 pub(super) struct JobResult {
     pub key: TargetKey,
     pub outcome: Outcome,
-    /// How long it waited for a thread.
+    /// How long the check waited for a free thread.
     pub queued: Duration,
-    /// How long it ran.
+    /// How long the check ran.
     pub took: Duration,
 }
 
@@ -65,35 +67,36 @@ enum Message {
     Exit,
 }
 
-/// The pool, owned by the scheduler. When it is dropped, each thread ends after its current check.
+/// The threads that run health checks, owned by the scheduler. When the pool is dropped, each
+/// thread exits after its current check.
 pub(super) struct Pool {
     messages: Sender<Message>,
-    /// Cloned for each thread.
+    /// The receiving end of the job queue. Each new thread gets a clone.
     received: Receiver<Message>,
     results: Sender<JobResult>,
     max_threads: usize,
     threads: usize,
-    /// Threads started so far; their names are numbered.
+    /// The number of threads started so far, used to number the threads' names.
     started: usize,
-    /// Checks that wait or run.
+    /// The number of checks that are queued or running.
     pending: usize,
-    /// The pending checks that a reload removed. Each may block a thread until its timeout, so the
-    /// limit on threads is raised by their number.
+    /// The number of queued or running checks that a reload has removed. Each may block a thread
+    /// until its timeout, so the limit on threads is raised by this number.
     abandoned: usize,
-    /// The most pending checks since the last review.
+    /// The highest value of `pending` since the pool last looked for threads to end.
     peak: usize,
     review_at: Instant,
-    /// Since when there are more pending checks than threads. Restarts when threads are added, or
-    /// turn out not to be needed.
+    /// The time since which there have been more pending checks than threads. It restarts each time
+    /// the pool decides whether to add threads.
     waiting_since: Option<Instant>,
-    /// Results since then.
+    /// The number of results received since `waiting_since`.
     results_since: usize,
 }
 
 impl Pool {
-    /// A pool without threads, and the receiver of its results.
+    /// Creates a pool without threads. Also returns the receiver for the results of its checks.
     pub fn new(max_threads: usize, now: Instant) -> (Pool, Receiver<JobResult>) {
-        // Neither queue holds more than one entry per target.
+        // Unbounded channels are safe here, because each holds at most one entry per target.
         let (messages, received) = unbounded();
         let (results, result_receiver) = unbounded();
         let pool = Pool {
@@ -113,40 +116,42 @@ impl Pool {
         (pool, result_receiver)
     }
 
-    /// The number of threads, without those that will exit after their current check.
+    /// Returns the number of threads, not counting threads that will exit after their current
+    /// check.
     pub fn threads(&self) -> usize {
         self.threads
     }
 
-    /// Checks that wait or run.
+    /// Returns the number of checks that are queued or running.
     pub fn pending(&self) -> usize {
         self.pending
     }
 
-    /// The limit on threads.
     pub fn max_threads(&self) -> usize {
         self.max_threads
     }
 
-    /// Sets the limit on threads, at least 1 and at most [`MAX_THREADS`].
+    /// Sets the limit on threads, clamped to between 1 and [`MAX_THREADS`].
     pub fn set_max_threads(&mut self, max: usize) {
         self.max_threads = max.clamp(1, MAX_THREADS);
     }
 
-    /// Queues a check.
+    /// Queues a check for the next free thread.
     pub fn submit(&mut self, job: Job) {
         self.pending += 1;
         self.peak = self.peak.max(self.pending);
-        // Cannot fail: the pool holds a receiver itself.
+        // Ignore the result: sending cannot fail, because the pool holds a receiver itself.
         let _ = self.messages.send(Message::Run(job));
     }
 
-    /// A reload has removed this many of the pending checks.
+    /// Records that a reload has removed this number of queued or running checks. The limit on
+    /// threads is raised until they finish.
     pub fn abandon(&mut self, checks: usize) {
         self.abandoned += checks;
     }
 
-    /// A result was received.
+    /// Records that a check has finished. `was_abandoned` is true if a reload had removed that
+    /// check.
     pub fn note_result(&mut self, was_abandoned: bool) {
         self.pending -= 1;
         self.results_since += 1;
@@ -155,16 +160,18 @@ impl Pool {
         }
     }
 
-    /// Starts threads if checks wait and results stop coming; ends threads that are not needed.
+    /// Starts more threads if checks are queued and results have stopped arriving. Ends threads
+    /// that are no longer needed.
     ///
     /// # Errors
-    /// The system cannot start a thread. Those that exist go on.
+    /// Fails if the system cannot start a thread. The existing threads keep running.
     pub fn adjust(&mut self, now: Instant) -> io::Result<()> {
         let wanted = self.pending.min(self.thread_limit());
         if wanted <= self.threads {
             self.waiting_since = None;
         } else if self.threads < INITIAL_THREADS {
-            // Without any thread, no result would wake the scheduler for another try.
+            // If starting a thread fails, set `waiting_since` to schedule a retry. Without any
+            // thread, no result would wake the scheduler.
             self.grow_to(wanted.min(INITIAL_THREADS))
                 .inspect_err(|_| self.waiting_since = Some(now))?;
         }
@@ -179,7 +186,7 @@ impl Pool {
         Ok(())
     }
 
-    /// When [`Pool::adjust`] is to be called next.
+    /// Returns when [`Pool::adjust`] should be called next, or `None` if no call is needed.
     pub fn next_adjustment(&self) -> Option<Instant> {
         let grow_at = self.waiting_since.map(|since| since + MAX_WAIT);
         let shrink_at = (self.threads > 0).then_some(self.review_at);
@@ -201,7 +208,8 @@ impl Pool {
         let is_stuck = self.results_since < self.threads;
         (self.waiting_since, self.results_since) = (Some(now), 0);
         match is_stuck {
-            // Doubling gives a thousand hanging checks their threads within 50 ms.
+            // Double the threads, so that even a thousand hanging checks get their threads within
+            // 50 ms.
             true => self.grow_to(wanted.min(self.threads * 2)),
             false => Ok(()),
         }
@@ -252,7 +260,7 @@ fn run_jobs(messages: &Receiver<Message>, results: &Sender<JobResult>) {
             took: begun.elapsed(),
         };
         if results.send(result).is_err() {
-            return; // the scheduler has stopped
+            return; // the scheduler has stopped, so end this thread
         }
     }
 }

@@ -29,18 +29,22 @@ use super::timetable::{Due, Timetable, random_delay};
 use super::timing::Stopwatch;
 use super::votes::SharedVotes;
 
-/// The first checks of new targets are spread over this time per target ...
+/// The first checks of new targets start at random times within a window. Each new target lengthens
+/// the window by this time, up to `MAX_SPREAD`.
 const SPREAD_PER_TARGET: Duration = Duration::from_millis(1);
-/// ... and over at most this time in total.
+/// The maximum length of the window over which the first checks of new targets are spread.
 const MAX_SPREAD: Duration = Duration::from_secs(1);
-/// For this long, new clients wait for the first results of all groups. Otherwise the group that
-/// answers a moment before the others would get all clients that have waited for the start.
+/// How long new clients wait for the first check results of all groups. Without this wait, the
+/// group that answers a moment before the other groups would get all waiting clients.
 const FIRST_RESULTS_GRACE: Duration = Duration::from_millis(250);
-/// How often a name without checks may be reported by failed connections.
+/// The minimum time between two reports of failed connects for a host name that has no health
+/// check. Each report triggers a DNS look-up.
 const REPORT_GAP: Duration = Duration::from_secs(1);
-/// Checks are late if they start this part of their interval after they were due ...
+/// A check is logged as late if it starts at least 1/`LATE_PART` of its interval, and at least
+/// `MIN_LATE`, after it was due.
 const LATE_PART: u32 = 10;
-/// ... and at least this much. Less is normal on a busy machine.
+/// The shortest delay for which a check is logged as late. Shorter delays are normal on a busy
+/// machine.
 const MIN_LATE: Duration = Duration::from_millis(50);
 
 static NOT_RUN: RateLimit = RateLimit::new();
@@ -48,28 +52,28 @@ static OWN_LISTENER: RateLimit = RateLimit::new();
 static LATE: RateLimit = RateLimit::new();
 static NO_THREAD: RateLimit = RateLimit::new();
 
-/// A reload has replaced the checks.
+/// The settings that the scheduler needs at the start, and again after each reload.
 #[derive(Debug)]
 pub(super) struct Reloaded {
     pub connect: ConnectOptions,
     pub max_threads: usize,
 }
 
-/// Why there are other targets to check.
+/// Notifies the scheduler that the set of targets to check may have changed.
 #[derive(Debug)]
 pub(super) enum Change {
     Reload(Reloaded),
-    /// Host names have other addresses.
+    /// The addresses of some host names have changed.
     Names,
 }
 
 struct Scheduler {
     checks: Arc<SharedChecks>,
     saver: Arc<Saver>,
-    /// In a cluster.
+    /// The cluster's votes on health checks, or `None` on a standalone node.
     votes: Option<SharedVotes>,
     watched: WatchedLoop,
-    /// Wakes the loop when the watchdog probes it.
+    /// Wakes the scheduler's loop when the watchdog tests whether the loop is alive.
     watchdog: Receiver<()>,
     names: Arc<Resolver>,
     connect: ConnectOptions,
@@ -77,25 +81,27 @@ struct Scheduler {
     clock: Clock,
     pool: Pool,
     results: Receiver<JobResult>,
-    /// Targets that a client's connection has failed to reach.
+    /// Receives the targets that a client has failed to connect to.
     failed_targets: Receiver<Arc<TargetState>>,
     reloads: Receiver<Change>,
-    /// When first results that are still missing count as slow.
+    /// The time at which first checks that are still without a result are marked as slow.
     grace_ends: Option<Instant>,
     timetable: Timetable,
-    /// Failed targets whose next check has not started yet, with the keys of their checks. Until
-    /// then they are not reported again. Those without a key have no check; they wait for a reload.
+    /// Targets that clients have reported as failed, each with the key of a check that covers it. A
+    /// target is not reported again until that check starts. A target without a key has no check,
+    /// and stays here until the timetable is next updated.
     reported: Vec<(Option<TargetKey>, Arc<TargetState>)>,
-    /// Failed host names without a check, and when they may be reported again.
+    /// Targets with a host name but no check that clients have reported as failed, each with the
+    /// time after which it may be reported again.
     unchecked_names: VecDeque<(Instant, Arc<TargetState>)>,
-    /// A state has changed since the last save.
+    /// Whether the state of any check has changed since the last save.
     is_unsaved: bool,
 }
 
-/// Starts the thread. It stops when the returned sender is dropped.
+/// Starts the scheduler thread. The thread stops when the returned sender is dropped.
 ///
 /// # Errors
-/// The system cannot start a thread.
+/// Fails if the system cannot start a thread.
 pub(super) fn start(
     checks: Arc<SharedChecks>,
     saver: Arc<Saver>,
@@ -143,7 +149,8 @@ impl Scheduler {
                 },
                 recv(self.failed_targets) -> failed => match failed {
                     Ok(target) => self.hurry(target),
-                    // The proxy has stopped; the checks go on until they are stopped too.
+                    // The proxy has stopped. Stop listening for its reports, but keep running the
+                    // checks.
                     Err(_) => self.failed_targets = never(),
                 },
                 recv(self.reloads) -> reload => match reload {
@@ -192,7 +199,7 @@ impl Scheduler {
         next.map_or(IDLE, |next| next.saturating_duration_since(Instant::now()))
     }
 
-    /// Makes the timetable contain exactly the targets that are checked now.
+    /// Adds new targets to the timetable, and removes targets that are no longer checked.
     fn update_timetable(&mut self) {
         let checks = self.checks.read();
         let now = Instant::now();
@@ -217,8 +224,8 @@ impl Scheduler {
         }
     }
 
-    /// Starts the checks that are due. `was_paused`: this process did not run for a while, so some
-    /// may be late.
+    /// Starts the checks that are due. `was_paused` is true if this process has just been suspended
+    /// for a while; skipped checks then cause no warning.
     fn start_due(&mut self, was_paused: bool) {
         let now = Instant::now();
         while let Some(due) = self.timetable.take_due(now) {
@@ -266,8 +273,9 @@ impl Scheduler {
         }
     }
 
-    /// The addresses of a target, or the check's outcome if there are none to connect to. If `udp`
-    /// is on the same host, the address that its sessions use comes first.
+    /// Returns the addresses to check for `target`. If there is no usable address, returns the
+    /// check's outcome as the error. If `udp`, a UDP target on the same host, is given, the address
+    /// that its sessions use comes first.
     fn endpoints(
         &self,
         target: &TargetAddr,
@@ -300,7 +308,7 @@ impl Scheduler {
         }
     }
 
-    /// A thread of the pool has run a check.
+    /// Handles the result of a check that a thread of the pool has run.
     fn finish(&mut self, result: JobResult) {
         let JobResult {
             key,
@@ -310,7 +318,7 @@ impl Scheduler {
         } = result;
         self.pool.note_result(!self.timetable.has(key));
         if matches!(outcome, Outcome::Failed(_)) {
-            self.timetable.keep_pace(key);
+            self.timetable.cancel_hurry(key);
         }
         self.timetable.finished(key, Instant::now());
         if log::log_enabled!(Level::Debug) {
@@ -328,10 +336,10 @@ impl Scheduler {
         self.apply(key, &outcome, took);
     }
 
-    /// Counts the outcome of a check, and reports a change of state.
+    /// Records the outcome of a check, and reports the change if the target's state has changed.
     fn apply(&mut self, key: TargetKey, outcome: &Outcome, took: Duration) {
-        // Held until the change is reported. Otherwise a reload could report its own changes
-        // before.
+        // Hold the write lock until the change is reported, so that a reload cannot report its
+        // later changes first.
         let writer = self.checks.write();
         let change = writer.checks().note(key, outcome, took, self.clock.now());
         if let Some(change) = change {
@@ -368,7 +376,8 @@ impl Scheduler {
         }
     }
 
-    /// A check of a target has failed. If the target has a host name, its address may have changed.
+    /// Requests a new DNS look-up for a target whose check has failed, because the address of its
+    /// host name may have changed.
     fn look_up_again(&self, key: TargetKey) {
         let checks = self.checks.read();
         if let Some((_, _, target)) = checks.target(key)
@@ -378,8 +387,12 @@ impl Scheduler {
         }
     }
 
-    /// A client's connection has failed to reach a target: looks up its name again, and checks it now.
-    /// That may only begin a streak, so that a verdict takes as long as `fall` and `interval` promise.
+    /// Handles a target that a client has failed to connect to: looks up its host name again, and
+    /// runs its checks early.
+    ///
+    /// A check runs early only if it is passing and its last run passed. So an early run can be
+    /// only the first failure in a row, and taking the group out still takes as long as `fall` and
+    /// `interval` specify.
     fn hurry(&mut self, failed: Arc<TargetState>) {
         if let TargetAddr::Name { host, .. } = &failed.configured {
             self.names.refresh(host);
@@ -400,7 +413,8 @@ impl Scheduler {
         match &failed.configured {
             _ if !keys.is_empty() => {}
             TargetAddr::Name { .. } => self.unchecked_names.push_back((now + REPORT_GAP, failed)),
-            // Further reports would change nothing.
+            // Suppress further reports of this target: it has neither a check nor a host name, so
+            // they would change nothing.
             _ => self.reported.push((None, failed)),
         }
     }
@@ -418,18 +432,20 @@ impl Scheduler {
         }
     }
 
-    /// Saves changed states, once for all results that have arrived together.
+    /// Saves the states if any have changed. Waits until no more results are queued, so that a
+    /// burst of results causes only one save.
     fn save(&mut self) {
         if self.is_unsaved && self.results.is_empty() {
             self.is_unsaved = false;
-            // The guard is kept, so that a reload saves its states after these.
+            // Hold the lock while submitting the states, so that a concurrent reload's newer states
+            // are saved after these.
             let checks = self.checks.read();
             self.saver.save(checks.saved(SaveMode::Running));
         }
     }
 
-    /// Warns if a check starts late. `queued`: how long it waited for a thread; `None` if it was
-    /// skipped, as the previous one was still running.
+    /// Logs a warning if a check has started late. `queued` is how long the check waited for a
+    /// thread, or `None` if the run was skipped because the previous run had not finished.
     fn warn_late(&self, key: TargetKey, queued: Option<Duration>) {
         let checks = self.checks.read();
         let Some((_, definition, _)) = checks.target(key) else {

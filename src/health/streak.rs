@@ -1,20 +1,20 @@
-//! Rise and fall: how single results turn into a state.
+//! Implements `rise` and `fall`: turns single check results into a passing or failing state.
 
 use crate::config::HealthCheck;
 
-/// The state of a check or target.
+/// Whether a health check, or one of its targets, is passing or failing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum CheckState {
-    /// It works: it passed, or has not failed `fall` times in a row.
+    /// The check has not failed `fall` times in a row, or has recovered since.
     Passing,
-    /// It failed `fall` times in a row and has not passed `rise` times in a row since.
+    /// The check has failed `fall` times in a row, and has not passed `rise` times in a row since.
     Failing,
 }
 
 impl CheckState {
-    /// The name in files and log lines.
+    /// Returns the state's name as used in files and log lines.
     pub fn as_str(self) -> &'static str {
         match self {
             CheckState::Passing => "passing",
@@ -23,24 +23,25 @@ impl CheckState {
     }
 }
 
-/// A target's state, and how many results in a row contradict it.
+/// A checked target's state, with the number of results in a row that contradict the state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Streak {
-    /// The state.
+    /// Whether the target is currently passing or failing.
     pub state: CheckState,
-    /// The latest results in a row that contradict the state: failures while it is passing,
-    /// successes while it is failing. Always less than `fall` or `rise`.
+    /// The number of latest results in a row that contradict `state`: failures while passing, or
+    /// successes while failing. It is always less than `fall` or `rise`, respectively.
     pub against: u32,
 }
 
 impl Streak {
-    /// A state that no result contradicts yet.
+    /// Starts in `state`, with no contradicting results.
     pub const fn new(state: CheckState) -> Streak {
         Streak { state, against: 0 }
     }
 
-    /// A streak from the state file. At least one more result is needed to change the state, even
-    /// if the thresholds are lower now.
+    /// Restores a saved state and its count of contradicting results. The count is capped so that
+    /// at least one more result is needed to change the state, even if `rise` or `fall` is lower
+    /// now.
     pub fn restored(state: CheckState, against: u32, check: &HealthCheck) -> Streak {
         let needed = match state {
             CheckState::Passing => check.fall,
@@ -52,7 +53,7 @@ impl Streak {
         }
     }
 
-    /// Counts one result. Returns the new state if it changed.
+    /// Counts one check result. Returns the new state if the result has changed the state.
     pub fn note(&mut self, passed: bool, check: &HealthCheck) -> Option<CheckState> {
         let (contradicts, needed, other) = match self.state {
             CheckState::Passing => (!passed, check.fall, CheckState::Failing),

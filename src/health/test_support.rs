@@ -1,10 +1,10 @@
-//! What several tests of the health checks need.
+//! Helpers that several tests of the health checks share.
 
 use std::time::{Duration, Instant};
 
 use crate::config::{HealthCheck, HttpCheck, valid};
 
-/// A TCP check with the defaults for everything but the timeout.
+/// Returns a TCP check with this timeout, and with default values for all other settings.
 pub fn tcp_check(timeout: Duration) -> HealthCheck {
     HealthCheck {
         timeout,
@@ -12,7 +12,8 @@ pub fn tcp_check(timeout: Duration) -> HealthCheck {
     }
 }
 
-/// A check by `GET /health` that expects 200, with some changes.
+/// Returns an HTTP check that sends `GET /health` and expects status 200, after `edit` has changed
+/// its settings.
 pub fn http_check(timeout: Duration, edit: impl FnOnce(&mut HttpCheck)) -> HealthCheck {
     let mut http = check_with("http_target = '/health'").http.unwrap();
     edit(&mut http);
@@ -22,7 +23,8 @@ pub fn http_check(timeout: Duration, edit: impl FnOnce(&mut HttpCheck)) -> Healt
     }
 }
 
-/// The check with these keys, in a group with a TCP and a UDP target.
+/// Parses a health check from the TOML settings in `keys`, for a group that has a TCP and a UDP
+/// target.
 pub fn check_with(keys: &str) -> HealthCheck {
     let config = valid(&format!(
         "ports = [1]\nudp_ports = [1]\nexpiration = 1\n[groups.0]\nportmap = '::1'\n\
@@ -31,7 +33,8 @@ pub fn check_with(keys: &str) -> HealthCheck {
     config.groups[0].healthchecks[0].clone()
 }
 
-/// Waits until the condition holds. Panics if it does not hold within 30 s.
+/// Waits until `holds` returns true. Panics with `what` in the message if that takes more than 30
+/// s.
 #[track_caller]
 pub fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
     let deadline = Instant::now() + Duration::from_secs(30);

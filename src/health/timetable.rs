@@ -1,4 +1,5 @@
-//! When each target is checked next: a queue of due times. The caller passes in the time.
+//! A queue of the times at which each target is checked next. It reads no clock: the caller passes
+//! in the time.
 
 use std::collections::{BTreeSet, HashMap};
 use std::hash::{BuildHasher, RandomState};
@@ -6,16 +7,17 @@ use std::time::{Duration, Instant};
 
 use super::checks::TargetKey;
 
-/// The shortest time between two checks of a target if the second was brought forward. Shorter
-/// intervals stay as they are.
+/// The minimum time between the start of a target's last check and a check that is run early. If
+/// the check's interval is shorter, the interval is the minimum.
 const HURRIED_GAP: Duration = Duration::from_secs(1);
 
-/// The due times of all targets. A target is not due again while a check of it is running.
+/// The times at which all targets are checked next. A target's next check never starts while its
+/// previous check is running.
 #[derive(Debug, Default)]
 pub(super) struct Timetable {
     targets: HashMap<TargetKey, Timing>,
-    /// The due time of each target, earliest first. A set instead of a heap, so that times that
-    /// were brought forward leave nothing behind.
+    /// The due time of each target, earliest first. This is a set instead of a heap, so that an
+    /// entry can be removed when a check is brought forward.
     queue: BTreeSet<(Instant, TargetKey)>,
 }
 
@@ -25,26 +27,30 @@ struct Timing {
     due: Instant,
     started: Option<Instant>,
     is_running: bool,
-    /// Check again as soon as the running check ends.
+    /// Whether an early check was requested while a check was running. The early check follows when
+    /// the running check ends.
     is_hurried: bool,
-    /// The next check is due, and starts when the running one ends. With `timeout` as long as `interval`,
-    /// that happens at every timeout.
+    /// Whether the next check became due while a check was running. The overdue check follows when
+    /// the running check ends. If `timeout` is as long as `interval`, this happens at every
+    /// timeout.
     is_overdue: bool,
 }
 
-/// A target that is due.
+/// What to do about a target whose next check has become due.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Due {
-    /// Check it now. It counts as running until [`Timetable::finished`].
+    /// Start the target's check now. The check is considered running until [`Timetable::finished`]
+    /// is called.
     Start(TargetKey),
-    /// The previous check is still running, and this one follows it.
+    /// The target's previous check is still running, so the due check will start when that check
+    /// ends.
     Postponed,
-    /// One is postponed already, so this one is skipped.
+    /// The due check is skipped, because the target has a running check and a postponed check
+    /// already.
     Skipped(TargetKey),
 }
 
 impl Timetable {
-    /// Whether the target is in the timetable.
     pub fn has(&self, key: TargetKey) -> bool {
         self.targets.contains_key(&key)
     }
@@ -63,8 +69,8 @@ impl Timetable {
         self.queue.insert((first, key));
     }
 
-    /// Removes the targets for which `is_used` is false. Returns how many of them are being
-    /// checked.
+    /// Removes the targets for which `is_used` returns false. Returns how many of the removed
+    /// targets have a running check.
     pub fn retain(&mut self, is_used: impl Fn(TargetKey) -> bool) -> usize {
         let mut abandoned = 0;
         self.targets.retain(|&key, timing| {
@@ -76,8 +82,9 @@ impl Timetable {
         abandoned
     }
 
-    /// The next target that is due at `now`, if any. It is due again one interval after its due
-    /// time, not after `now`, so that delays do not add up.
+    /// Returns the next target that is due at `now`, if any, and schedules its following check.
+    /// That check is due one interval after the old due time, not after `now`, so that delays do
+    /// not add up.
     pub fn take_due(&mut self, now: Instant) -> Option<Due> {
         let &(due, key) = self.queue.first().filter(|(due, _)| *due <= now)?;
         let timing = self.targets.get_mut(&key);
@@ -98,7 +105,8 @@ impl Timetable {
         Some(Due::Start(key))
     }
 
-    /// The check of a target has ended.
+    /// Records that a target's check has ended. If another check was postponed or requested
+    /// meanwhile, that check is brought forward.
     pub fn finished(&mut self, key: TargetKey, now: Instant) {
         let Some(timing) = self.targets.get_mut(&key) else {
             return;
@@ -109,8 +117,9 @@ impl Timetable {
         }
     }
 
-    /// Makes a target due now, but at least [`HURRIED_GAP`] after its last start; the interval
-    /// counts from there. If a check of it is running, the next one follows right after it.
+    /// Brings a target's next check forward to `now`, but to no earlier than [`HURRIED_GAP`] after
+    /// its last start. Later checks follow at the usual interval from the new time. If a check of
+    /// the target is running, this takes effect when that check ends.
     pub fn hurry(&mut self, key: TargetKey, now: Instant) {
         let Some(timing) = self.targets.get_mut(&key) else {
             return;
@@ -128,20 +137,21 @@ impl Timetable {
         }
     }
 
-    /// The running check of a target is followed by the next one at the usual time, even if it was hurried.
-    pub fn keep_pace(&mut self, key: TargetKey) {
+    /// Cancels an early check that was requested while the target's current check was running. The
+    /// next check then runs at its usual time.
+    pub fn cancel_hurry(&mut self, key: TargetKey) {
         if let Some(timing) = self.targets.get_mut(&key) {
             timing.is_hurried = false;
         }
     }
 
-    /// When the next target is due.
+    /// Returns the earliest time at which any target is due.
     pub fn next(&self) -> Option<Instant> {
         self.queue.first().map(|(due, _)| *due)
     }
 }
 
-/// The first of `due + n × interval` that is later than `now`.
+/// Returns the earliest time `due + n × interval`, with `n` at least 1, that is later than `now`.
 fn next_after(due: Instant, interval: Duration, now: Instant) -> Instant {
     let next = due + interval;
     if next > now {
@@ -153,10 +163,10 @@ fn next_after(due: Instant, interval: Duration, now: Instant) -> Instant {
     due + interval * missed + interval
 }
 
-/// A random time of less than `spread`. It spreads the first checks of many targets, and those of
+/// Returns a random duration below `spread`. It staggers the first checks of many targets, and of
 /// many load balancers that start together.
 pub(super) fn random_delay(spread: Duration) -> Duration {
-    // Each `RandomState` has other keys.
+    // Use a hash as the random number: each new `RandomState` has different keys.
     let random = RandomState::new().hash_one(()) >> 32;
     spread.mul_f64(random as f64 / f64::from(u32::MAX).next_up())
 }
@@ -190,7 +200,7 @@ mod tests {
         for round in 0..5 {
             let due = start + SECOND * round;
             assert_eq!(table.take_due(due - SECOND / 10), None);
-            // A little late each time: it does not add up.
+            // Take each check a little late. The delays must not add up.
             assert_eq!(table.take_due(due + SECOND / 20), Some(Due::Start(key)));
             assert_eq!(table.take_due(due + SECOND / 20), None);
             table.finished(key, due + SECOND / 20);
@@ -243,7 +253,8 @@ mod tests {
         assert_eq!(table.next(), Some(later + SECOND * 3_601));
     }
 
-    /// A check that hangs while clients fail to connect must not delay the next one.
+    /// A check that hangs while clients fail to connect must not delay the early check that these
+    /// failures request.
     #[test]
     fn a_target_hurried_during_a_check_is_due_right_after_it() {
         let (mut table, start, [key, _]) = (Timetable::default(), Instant::now(), keys());

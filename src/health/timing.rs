@@ -1,24 +1,24 @@
-//! Time as checks measure it. Time in which this process was paused (SIGSTOP, a paused machine or
-//! container) is left out: the target was not slow then.
+//! Measures time for health checks. Time in which this process was paused (by SIGSTOP, or in a
+//! paused machine or container) is left out, because that delay is not the target's fault.
 
 use std::time::{Duration, Instant};
 
 use crate::util::clock::{Clock, Millis};
 
-/// Shorter pauses happen on any busy machine and are ignored.
+/// The shortest pause of this process that is left out of measured times. Shorter pauses happen on
+/// any busy machine.
 const SHORTEST_PAUSE: Duration = Duration::from_millis(500);
 
-/// Measures how long something takes, from the moment it is created.
+/// Measures the time since its creation, leaving out pauses of this process.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Stopwatch {
     clock: Clock,
     started: Instant,
-    /// The same moment by the clock that stands still during pauses.
+    /// The start time according to `clock`, which stands still while this process is paused.
     started_running: Millis,
 }
 
 impl Stopwatch {
-    /// Starts now.
     pub fn start(clock: Clock) -> Stopwatch {
         Stopwatch {
             clock,
@@ -27,7 +27,8 @@ impl Stopwatch {
         }
     }
 
-    /// How long this process was paused since the start; zero if it was paused only briefly.
+    /// Returns how long this process has been paused since the stopwatch started. Returns zero if
+    /// that is less than `SHORTEST_PAUSE`.
     pub fn paused(&self) -> Duration {
         let ran = self.clock.now().since(self.started_running);
         let paused = self.started.elapsed().saturating_sub(ran);
@@ -37,13 +38,14 @@ impl Stopwatch {
         }
     }
 
-    /// The time since the start without pauses.
+    /// Returns the time since the stopwatch started, minus the time for which this process was
+    /// paused.
     pub fn elapsed(&self) -> Duration {
         self.started.elapsed().saturating_sub(self.paused())
     }
 }
 
-/// The moment until which a check waits for its target.
+/// The time until which a check waits for its target. Pauses of this process postpone the deadline.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Deadline {
     clock: Clock,
@@ -51,7 +53,7 @@ pub(super) struct Deadline {
 }
 
 impl Deadline {
-    /// A deadline at least `timeout` from now.
+    /// Returns a deadline that is at least `timeout` from now.
     pub fn after(clock: Clock, timeout: Duration) -> Deadline {
         const RESOLUTION: Duration = Duration::from_millis(1);
         Deadline {
@@ -60,13 +62,14 @@ impl Deadline {
         }
     }
 
-    /// An earlier deadline: after half of the time left, and after a second at most.
+    /// Returns an earlier deadline, which passes after half of the remaining time or after one
+    /// second, whichever is sooner.
     pub fn halfway(&self) -> Deadline {
         let half = (self.left() / 2).min(Duration::from_secs(1));
         Deadline::after(self.clock, half)
     }
 
-    /// The time left; zero if the deadline has passed.
+    /// Returns the time until the deadline, or zero if the deadline has passed.
     pub fn left(&self) -> Duration {
         self.at.since(self.clock.now())
     }

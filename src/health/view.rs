@@ -1,4 +1,4 @@
-//! The checks as statistics see them.
+//! Read-only access to the health checks, for statistics and the cluster.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,82 +16,86 @@ use super::history::{CheckResult, Durations, PastCheck};
 use super::streak::{CheckState, Streak};
 use super::votes::{Offer, Offers, SharedVotes, Vote};
 
-/// How long a result may take to become an offer in the log.
+/// The time allowed for a check result to reach the Raft log as part of a node's report of the
+/// groups that it cannot reach.
 const REPORT_LAG: Duration = Duration::from_secs(2);
 
-/// Reads the checks from any thread, even after they have stopped. Reloads don't delay it. It locks
-/// the checks for one group at a time.
+/// A handle that reads the health checks from any thread, even after the checks have stopped. A
+/// reload does not block it. Long listings lock the checks for only one group at a time.
 #[derive(Clone, Debug)]
 pub struct HealthView {
     checks: Arc<SharedChecks>,
     clock: Clock,
-    /// In a cluster.
+    /// The cluster's votes on health checks, or `None` on a standalone node.
     votes: Option<SharedVotes>,
 }
 
-/// One check of one group.
+/// A snapshot of one health check of one group.
 #[derive(Clone, Debug, PartialEq)]
 pub struct CheckView {
-    /// The group.
+    /// The checked group.
     pub group: GroupId,
-    /// The check.
+    /// The hash that identifies the check's definition.
     pub id: CheckId,
-    /// The settings.
+    /// The check's settings.
     pub definition: Arc<HealthCheck>,
-    /// The state on this node.
+    /// The check's state according to this node's own results.
     pub observation: CheckState,
-    /// The state that counts for the group; in a cluster the result of the vote.
+    /// The state that decides the group's status. In a cluster, it is the result of the nodes'
+    /// vote.
     pub verdict: CheckState,
-    /// In a cluster: the votes of its nodes.
+    /// Each node's vote on the check. Empty on a standalone node.
     pub votes: Vec<Vote>,
-    /// The distinct targets, as far as the limits allow.
+    /// The check's targets, up to the [`TargetLimits`].
     pub targets: Vec<TargetView>,
-    /// The number of targets beyond the limits.
+    /// The number of targets that are missing from `targets` because of the [`TargetLimits`].
     pub targets_left_out: usize,
 }
 
-/// The most targets to list.
+/// Limits how many targets [`HealthView::checks_of`] lists.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TargetLimits {
-    /// For each check.
+    /// The maximum number of targets to list for each check.
     pub per_check: usize,
-    /// For each group, divided equally between its checks.
+    /// The maximum number of targets to list for each group. It is divided equally among the
+    /// group's checks.
     pub per_group: usize,
 }
 
-/// One target of a check.
+/// A snapshot of one target of a health check, with its results.
 #[derive(Clone, Debug, PartialEq)]
 pub struct TargetView {
     /// The address that is checked, as configured.
     pub target: TargetAddr,
-    /// Its state on this node.
+    /// The target's state on this node, and the number of results in a row that contradict it.
     pub streak: Streak,
-    /// Checks that passed, since the start or since the target was added.
+    /// The number of passed runs since the start, or since the target was added.
     pub passed: u64,
-    /// Checks that failed since then.
+    /// The number of failed runs since the start, or since the target was added.
     pub failed: u64,
-    /// Checks that this host could not run since then.
+    /// The number of runs that this host could not perform, since the start or since the target was
+    /// added.
     pub not_run: u64,
-    /// The last error, if there ever was one.
+    /// The error message of the latest run that did not pass, if there has been such a run.
     pub last_error: Option<String>,
-    /// The latest results, oldest first, at most `MAX_HISTORY`. Empty in
-    /// [`HealthView::checks`].
+    /// The latest results, oldest first, at most `MAX_HISTORY`. [`HealthView::checks`] leaves this
+    /// list empty.
     pub history: Vec<PastCheckView>,
 }
 
-/// One past check.
+/// One past run of a health check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PastCheckView {
-    /// How it ended.
+    /// The result of the run.
     pub result: CheckResult,
-    /// How long it ran.
+    /// How long the run took.
     pub took: Duration,
-    /// How long ago it ended.
+    /// How long ago the run ended.
     pub ago: Duration,
 }
 
 impl Health {
-    /// The checks as statistics see them.
+    /// Returns a handle through which other threads can read the checks.
     pub fn view(&self) -> HealthView {
         HealthView {
             checks: Arc::clone(&self.checks),
@@ -102,21 +106,24 @@ impl Health {
 }
 
 impl HealthView {
-    /// The groups that are not Up because of their checks, each with the reason. In a cluster they
-    /// are named by their stick ids.
+    /// Returns the stick id, status and reason of each group that health checks have made Draining
+    /// or Disabled.
     pub(crate) fn groups_not_up(&self) -> Vec<(StickId, Status, String)> {
         self.checks.read().statuses()
     }
 
-    /// The same for all nodes to follow. `None` if the fault may be this node's own.
+    /// Returns the groups that health checks have taken out, like [`HealthView::groups_not_up`],
+    /// for all nodes to adopt. Returns `None` if this node may be cut off from the network, so that
+    /// its results cannot be trusted.
     pub(crate) fn verdicts_for_cluster(&self) -> Option<Vec<(StickId, Status, String)>> {
         let checks = self.checks.read();
         (!checks.may_be_cut_off()).then(|| checks.statuses())
     }
 
-    /// In a cluster: the checks whose verdict this node has contradicted for longer than
-    /// `(fall + rise) × interval`, while another live node agrees with the verdict. Checks that only
-    /// watch are left out.
+    /// Returns a message for each check on which this node has disagreed with the cluster's vote
+    /// for longer than `(fall + rise) × interval`. A check is listed only if another live node
+    /// agrees with the vote, and its `fall_action` is not `"Up"`. The list is empty on a standalone
+    /// node.
     pub fn disagreements(&self) -> Vec<String> {
         let Some(votes) = &self.votes else {
             return Vec::new();
@@ -126,17 +133,19 @@ impl HealthView {
         while let Some(group) = self.next_checked_group(last) {
             let checks = self.checks.read();
             let now = self.clock.now();
-            found.extend(acting(checks.checks_of(group)).filter_map(|check| {
-                let key = checks.cluster_ids.key(group, check);
-                let message = votes.disagreement(key, &check.definition, check.state(), now)?;
-                Some(format!("group {}, {message}", checks.handle_of(group)))
-            }));
+            found.extend(
+                deciding_checks(checks.checks_of(group)).filter_map(|check| {
+                    let key = checks.cluster_ids.key(group, check);
+                    let message = votes.disagreement(key, &check.definition, check.state(), now)?;
+                    Some(format!("group {}, {message}", checks.handle_of(group)))
+                }),
+            );
             last = Some(group);
         }
         found
     }
 
-    /// The checks that this host could not start the last time, each with the reason.
+    /// Returns a message with the reason for each check whose last run this host could not start.
     pub(crate) fn not_running(&self) -> Vec<String> {
         let checks = self.checks.read();
         let line = |(group, definition, target): (GroupId, &Arc<HealthCheck>, &CheckedTarget)| {
@@ -149,13 +158,14 @@ impl HealthView {
         checks.targets().filter_map(line).collect()
     }
 
-    /// If a check of the group is failing here and passing on a live node: how long that may last
-    /// although both nodes see the same server. Checks that only watch are left out.
+    /// If a check of the group is failing on this node but passing on a live node, returns how long
+    /// that disagreement can be explained by timing alone. Otherwise returns `None`. Checks with
+    /// `fall_action = "Up"` are ignored.
     pub(crate) fn failing_here(&self, group: GroupId) -> Option<Duration> {
         let state = self.votes.as_ref()?.state();
         let passes = |vote: Vote| vote.counts && vote.state == CheckState::Passing;
         let checks = self.checks.read();
-        acting(checks.checks_of(group))
+        deciding_checks(checks.checks_of(group))
             .filter(|check| check.state() == CheckState::Failing)
             .filter(|check| {
                 state
@@ -166,20 +176,23 @@ impl HealthView {
             .min()
     }
 
-    /// The offers of the cluster's live nodes to take the traffic, and that of the node `own`.
+    /// Returns the nodes that offer to take the traffic, each with the groups that it cannot reach.
+    /// Only live nodes and this node, `own`, are included.
     pub(crate) fn offers(&self, own: NodeId) -> Offers {
         let votes = self.votes.as_ref();
         votes.map_or_else(Offers::new, |votes| votes.state().offers(own))
     }
 
-    /// Reports this node's offer to the cluster, if there is one.
+    /// Reports to the cluster whether this node can take the traffic, and which groups it cannot
+    /// reach. Does nothing on a standalone node.
     pub(crate) fn set_offer(&self, offer: Offer) {
         if let Some(votes) = &self.votes {
             votes.set_offer(offer);
         }
     }
 
-    /// All checks by group and id, with all targets but without their latest results.
+    /// Returns all checks, sorted by group and check id. All targets are included, but without
+    /// their `history`.
     pub fn checks(&self) -> Vec<CheckView> {
         let mut checks = Vec::new();
         let mut last = None;
@@ -190,27 +203,30 @@ impl HealthView {
         checks
     }
 
-    /// The first group after this one that has checks.
+    /// Returns the lowest id above `after` of a group that has checks. With `None`, the search
+    /// starts at the first group.
     pub fn next_checked_group(&self, after: Option<GroupId>) -> Option<GroupId> {
         self.checks.read().next_checked_group(after)
     }
 
-    /// The checks of one group by id, with the latest results of their targets.
+    /// Returns the checks of one group, sorted by check id, including each target's `history`.
     pub fn checks_of(&self, group: GroupId, limits: TargetLimits) -> Vec<CheckView> {
         self.views(group, Some(limits))
     }
 
-    /// The state of all checks, for the new process of an upgrade.
+    /// Returns the state of all checks, to send to the new process at an upgrade.
     pub fn hand_over(&self) -> super::HandedChecks {
         self.checks.read().hand_over()
     }
 
-    /// How long checks took since the start, removed ones included.
+    /// Returns histograms of the durations of all checks since the start, including checks that
+    /// have been removed.
     pub fn durations(&self) -> Durations {
         self.checks.read().durations.clone()
     }
 
-    /// `limits`: `None` for all targets without their latest results.
+    /// Returns snapshots of a group's checks. If `limits` is `None`, all targets are listed, but
+    /// without their `history`.
     fn views(&self, group: GroupId, limits: Option<TargetLimits>) -> Vec<CheckView> {
         let checks = self.checks.read();
         let checks_of_group = checks.checks_of(group);
@@ -275,16 +291,22 @@ impl HealthView {
     }
 }
 
-/// The checks that do more than watch.
-fn acting(checks: &[Check]) -> impl Iterator<Item = &Check> {
+/// Returns the checks that can change a group's status, which are those whose `fall_action` is not
+/// `"Up"`.
+fn deciding_checks(checks: &[Check]) -> impl Iterator<Item = &Check> {
     let checks = checks.iter();
     checks.filter(|check| check.definition.fall_action != FallAction::Up)
 }
 
-/// How long two nodes may disagree about one server. A node with clients notices an outage at once.
-/// If it ends just before the other node has counted `fall` failures, the first still has to `rise`.
+/// Returns how long two nodes can disagree about a server merely because their checks run at
+/// different times.
+///
+/// In the worst case, a node with clients notices an outage at once, and the outage ends just
+/// before the other node has counted `fall` failures. The first node then still needs `rise`
+/// successes.
 fn longest_lag(check: &HealthCheck) -> Duration {
-    // A run that takes the whole interval makes the scheduler skip the next one.
+    // Allow two intervals for each failure if a run can take the whole interval, because the
+    // scheduler may then skip the next run.
     let intervals_per_failure = if check.timeout < check.interval { 1 } else { 2 };
     check.interval * (check.fall * intervals_per_failure + check.successes_needed()) + REPORT_LAG
 }
@@ -399,7 +421,8 @@ mod tests {
         let checks = Arc::clone(&view.checks);
         let writer = checks.write();
         let next = writer.checks().for_plan(&plan(2));
-        // This thread never ends if reading waits for the writer.
+        // Read from another thread while the write lock is held. If reading waited for that lock,
+        // the test would hang.
         let reader = std::thread::spawn(move || {
             view.durations();
             (view.checks(), view.checks_of(GroupId(2), ALL))

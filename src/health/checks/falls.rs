@@ -1,8 +1,9 @@
-//! What the supervisor needs to act on a verdict by itself: to hold a group (`rise = "manual"`), and to move
-//! everybody.
+//! Provides the facts that the supervisor needs to act on a failing check without waiting for a
+//! client. The supervisor gives a group a hold (`rise = "manual"`), or moves the single stick that
+//! all clients of a service share (`"everybody"`).
 //!
-//! Both last, and reach the other nodes. So a node that serves alone first makes sure that it is not the one
-//! that is cut off.
+//! Both actions are lasting, and reach the other nodes. So a node that serves without a leader
+//! first makes sure that the failure is not caused by its own network.
 
 use super::{Check, CheckState, CheckedTarget, Checks};
 use crate::config::{GroupId, HealthCheck};
@@ -10,31 +11,34 @@ use crate::groups::{Reply, Status};
 use crate::health::probe::{Failure, NotRun, Outcome};
 use crate::util::clock::Millis;
 
-/// A check with `rise = "manual"` has passed before and is failing now, and its group has no hold yet.
+/// Marks a check with `rise = "manual"` that has gone from passing to failing, while its group has
+/// not yet received the resulting hold.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Fall {
-    /// The group stays out until it has the hold, even if the check passes again.
+    /// The failure is confirmed. The group stays out until it gets its hold, even if the check
+    /// passes again.
     Certain,
-    /// This node has found that alone.
+    /// Only this cluster node has seen the failure, without the other nodes' votes, so its own
+    /// network may be at fault.
     Doubtful,
 }
 
-/// What the latest runs of a target have shown.
+/// Facts about a target's latest runs, used to tell a dead server from a fault of this node.
 #[derive(Clone, Debug, Default)]
 pub(super) struct LastRuns {
-    /// When the first one ended of those that have passed in a row; `None` after a failure.
+    /// When the first run of the current series of passed runs ended, or `None` after a failure.
     passing_since: Option<Millis>,
-    /// When the last one began that has failed.
+    /// When the last run began, if that run failed.
     failed_at: Millis,
-    /// A client's connect would have failed too.
+    /// Whether the last run failed in a way that would have failed a client's connect too.
     is_dead: bool,
-    /// Why this host could not start the last one.
+    /// Why this host could not start the last run, if it could not.
     not_started: Option<NotRun>,
 }
 
 impl CheckedTarget {
     pub(super) fn note_run(&mut self, outcome: &Outcome, started: Millis, now: Millis) {
-        let is_for_clients = self.stands_for(&self.target);
+        let is_for_clients = self.covers(&self.target);
         let last = &mut self.last_runs;
         match outcome {
             Outcome::Passed => {
@@ -58,13 +62,15 @@ impl CheckedTarget {
         }
     }
 
-    /// Why this host could not start the last run.
+    /// Returns why this host could not start the last run, or `None` if it could.
     pub fn not_started(&self) -> Option<&NotRun> {
         self.last_runs.not_started.as_ref()
     }
 
-    /// Whether it has passed before a failed run of the other target began, and since that one fails.
-    fn passes_beside(&self, other: &CheckedTarget) -> bool {
+    /// Returns whether this target kept passing while `other` was failing, which shows that this
+    /// node's network works. This target must have passed both before `other`'s last failed run
+    /// began and after `other` began to fail.
+    fn passed_during_failure_of(&self, other: &CheckedTarget) -> bool {
         let both = self.last_runs.passing_since.zip(other.failed);
         both.is_some_and(|(passing, failed)| {
             passing <= other.last_runs.failed_at && failed.since < self.passed_at
@@ -73,10 +79,12 @@ impl CheckedTarget {
 }
 
 impl Check {
-    /// Changes the verdict, and returns whether it is a new one.
+    /// Sets the state that decides the group's status, and returns whether it has changed.
     ///
-    /// A server that has never passed does not fall: a replica has to come in when it is promoted. Nor does one
-    /// that passes here, as the verdict may be old.
+    /// If a check with `rise = "manual"` becomes failing, this also marks the group for a hold,
+    /// with two exceptions. A server that has never passed gets no hold, because a replica must
+    /// come into use when it is promoted. A server that passes on this node gets no hold either,
+    /// because the cluster's vote may be outdated.
     pub(super) fn set_verdict(&mut self, verdict: CheckState, is_alone: bool) -> bool {
         if std::mem::replace(&mut self.verdict, verdict) == verdict {
             return false;
@@ -97,7 +105,7 @@ impl Check {
 }
 
 impl Checks {
-    /// The groups that are due for a hold, each with the status that it is to keep.
+    /// Returns the groups that should now get a hold, each with the status that the hold must keep.
     pub fn falls(&self) -> Vec<(GroupId, Status)> {
         let of_groups = self.groups.iter().filter_map(|(&id, group)| {
             let is_due = |check: &&Check| {
@@ -116,33 +124,37 @@ impl Checks {
         of_groups.collect()
     }
 
-    /// The group has its hold.
-    pub fn forget_falls(&mut self, group: GroupId) {
+    /// Clears the group's need for a hold. Call this after the group has received its hold.
+    pub fn clear_pending_hold(&mut self, group: GroupId) {
         if let Some(group) = self.groups.get_mut(&group) {
             group.checks.iter_mut().for_each(|it| it.fall = None);
             group.update_status();
         }
     }
 
-    /// The cluster decides again.
-    pub(super) fn forget_doubtful_falls(&mut self) {
+    /// Cancels the pending holds that rest only on this node's own results. Call this when the
+    /// cluster's votes apply again.
+    pub(super) fn cancel_unconfirmed_holds(&mut self) {
         for check in self.groups.values_mut().flat_map(|it| &mut it.checks) {
             check.fall.take_if(|it| *it == Fall::Doubtful);
         }
     }
 
-    /// Whether the group's failure is not that of this node's network: other nodes have voted on it, or
-    /// another server has passed meanwhile.
+    /// Returns whether the group's failure is known not to be caused by this node's own network.
+    /// That is always assumed on a standalone node, and while the cluster's votes apply. A cluster
+    /// node that serves without a leader requires that another group's server has passed meanwhile.
     pub fn is_certain(&self, group: GroupId) -> bool {
         if self.replaces_votes() {
-            return false; // the other nodes may know better
+            return false; // this node gets no votes, and the other nodes may reach the server
         }
         let own = || self.checks_of(group).iter().flat_map(|it| &it.targets);
         let mut others = self.targets().filter(|(id, ..)| *id != group);
-        !self.is_alone || others.any(|(.., other)| own().any(|it| other.passes_beside(it)))
+        !self.is_alone
+            || others.any(|(.., other)| own().any(|it| other.passed_during_failure_of(it)))
     }
 
-    /// Whether this node decides alone, and no target has passed its last run.
+    /// Returns whether this cluster node may be cut off from the network: it uses only its own
+    /// results, and no target has passed its last run.
     pub fn may_be_cut_off(&self) -> bool {
         let mut last_runs = self.targets().map(|(.., it)| &it.last_runs).peekable();
         self.is_alone
@@ -150,7 +162,8 @@ impl Checks {
             && last_runs.all(|it| it.passing_since.is_none())
     }
 
-    /// Whether the last run of this check has failed, or another check takes the group out.
+    /// Returns whether the last run of `check` has failed for the group, or any failing check keeps
+    /// the group out.
     pub fn has_failed(&self, group: GroupId, check: &HealthCheck) -> bool {
         let same = self
             .checks_of(group)
@@ -163,7 +176,7 @@ impl Checks {
             || self.checks_of(group).iter().any(takes_out)
     }
 
-    /// Whether a failing check has found that the group's server takes no connections.
+    /// Returns whether a failing check has found that the group's server accepts no connections.
     pub fn finds_dead(&self, group: GroupId) -> bool {
         let checks = self.checks_of(group).iter();
         let failing = checks.filter(|it| it.verdict == CheckState::Failing);

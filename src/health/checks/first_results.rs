@@ -1,5 +1,6 @@
-//! A server is not trusted before it has passed its checks once: after a start, after a check was
-//! edited, and at a new address. The balancer reads the result ([`FirstCheck`]).
+//! Tracks whether a server has passed its checks at least once ([`FirstCheck`]). Until it has, the
+//! balancer prefers other servers for new clients. This applies after a start, after a check was
+//! edited, and at a new address.
 
 use std::net::IpAddr;
 
@@ -9,20 +10,22 @@ use crate::health::probe::{NotRun, Outcome};
 
 use super::{Checks, TargetKey};
 
-/// What a target has shown after one more result.
+/// Returns a target's first-check state after one more run with this `outcome`.
 pub(super) fn after(before: FirstCheck, outcome: &Outcome) -> FirstCheck {
     match (before, outcome) {
-        // A listener of this process gets no clients, and must not keep them from the other targets.
+        // Treat this process's own listener as passed. It gets no clients anyway, and must not keep
+        // clients away from the group's other targets.
         (FirstCheck::Passed, _) | (_, Outcome::Passed | Outcome::NotRun(NotRun::OwnListener)) => {
             FirstCheck::Passed
         }
-        (_, Outcome::NotRun(NotRun::Paused(_))) => before, // it runs again at once
+        (_, Outcome::NotRun(NotRun::Paused(_))) => before, // the check is repeated at once
         (_, Outcome::Failed(_) | Outcome::NotRun(_)) => FirstCheck::Failed,
     }
 }
 
 impl Checks {
-    /// The first results that are still missing are not expected soon.
+    /// Marks every first check that is still running as slow, meaning that its result is no longer
+    /// expected soon.
     pub fn note_slow(&mut self) {
         for group in self.groups.values_mut() {
             let targets = group.checks.iter_mut().flat_map(|check| &mut check.targets);
@@ -33,9 +36,11 @@ impl Checks {
         }
     }
 
-    /// Takes note of the addresses that host names have now. If a name has lost one, or had none,
-    /// clients may reach a server that was never checked. Its targets then get new keys, so that they
-    /// are checked at once, and a late result of the old address is ignored.
+    /// Records the current addresses of the targets' host names.
+    ///
+    /// If a name has lost an address, or had no address before, clients may now reach a server that
+    /// was never checked. The name's targets then get new keys, so that they are checked at once
+    /// and a late result for the old address is ignored.
     pub fn follow_names(&mut self, lookup: impl Fn(&str) -> Vec<IpAddr>) {
         for group in self.groups.values_mut() {
             for target in group.checks.iter_mut().flat_map(|check| &mut check.targets) {
@@ -48,7 +53,8 @@ impl Checks {
                     has_lost_one || (before.is_empty() && !now.is_empty())
                 });
                 target.addresses = Some(now);
-                // A name that changes faster than its check ends must get a result too.
+                // Do not restart a first check that is still running. Otherwise a name that changes
+                // faster than its check finishes would never get a result.
                 if has_moved && !target.first.is_pending() {
                     self.last_key += 1;
                     target.key = TargetKey(self.last_key);

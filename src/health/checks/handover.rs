@@ -1,4 +1,5 @@
-//! The checks as the new process of an upgrade gets them: with streaks, reasons and statistics.
+//! Passes the health checks' state to the new process at an upgrade, including the counts of
+//! results in a row, the reasons and the statistics.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -11,12 +12,12 @@ use crate::health::history::TargetHistory;
 use crate::health::streak::{CheckState, Streak};
 use crate::util::histogram::Buckets;
 
-/// The state of all checks.
+/// The state of all health checks, as passed to the new process at an upgrade.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct HandedChecks {
     checks: Vec<HandedCheck>,
     follows_votes: bool,
-    /// By protocol.
+    /// The histograms of the checks' durations, keyed by the kind of check, such as `tcp`.
     durations: BTreeMap<String, Buckets>,
 }
 
@@ -26,7 +27,8 @@ struct HandedCheck {
     id: u64,
     verdict: CheckState,
     votes: String,
-    /// [`Fall::Certain`]: the old process gives no hold while it hands over.
+    /// Whether the group still has to get its hold ([`Fall::Certain`]). The new process must give
+    /// the hold, because the old process gives none during the hand-over.
     #[serde(default)]
     awaits_hold: bool,
     targets: BTreeMap<String, HandedTarget>,
@@ -61,7 +63,7 @@ impl Checks {
         }
     }
 
-    /// Continues the checks that are still configured.
+    /// Applies the state received from the old process to the checks that are still configured.
     pub fn take_over(&mut self, handed: HandedChecks) {
         let checks = handed.checks.into_iter();
         let mut checks: HashMap<_, _> = checks.map(|it| ((it.stick_id, it.id), it)).collect();

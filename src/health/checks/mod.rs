@@ -1,20 +1,22 @@
-//! All checks of the configuration in force: the state of each target, and the status that follows
-//! for each group.
+//! Holds all health checks of the running configuration: the state of each target, and the
+//! resulting status of each group.
 //!
 //! ```text
 //! result → target's streak → check's state → verdict → group's status
 //! ```
 //!
-//! A check is failing on this node if any of its targets is. Its verdict is what counts for the
-//! group: the same on a standalone node, the cluster's vote otherwise. No threads and no clock are
-//! involved; [`SharedChecks`] adds the locks.
+//! A target's *streak* counts its results in a row, for `rise` and `fall`. A check is failing on
+//! this node if any of its targets is failing. The check's *verdict* is the state that decides the
+//! group's status. On a standalone node the verdict is the check's own state, and in a cluster it
+//! is the result of the nodes' vote. This module uses no threads and no clock; [`SharedChecks`]
+//! adds the locks.
 
-mod falls; // what the supervisor needs to act on a verdict
-mod first_results; // a server is not trusted before it has passed once
-mod handover; // their state at an upgrade
-mod own_verdicts; // when a node of a cluster goes by its own results
-mod reload; // the checks of a new configuration, with the state of those before
-mod shared; // locks for changing and for reading
+mod falls; // finds groups that need a hold, and servers that are dead
+mod first_results; // tracks whether a server has passed its first check
+mod handover; // passes the checks' state to the new process at an upgrade
+mod own_verdicts; // switches a cluster node between the votes and its own results
+mod reload; // builds the checks of a new configuration, keeping existing states
+mod shared; // the locks through which threads share the checks
 #[cfg(test)]
 mod tests;
 
@@ -41,11 +43,12 @@ use falls::{Fall, LastRuns};
 pub use handover::HandedChecks;
 pub(super) use shared::{SharedChecks, Writer};
 
-/// Called after a target or check has changed its state and the group's status was updated: with
-/// the group, the reason, and the level for the log.
+/// A callback that runs after a target or check has changed its state and the group's status has
+/// been updated. Its arguments are the group, the reason for the change, and the log level.
 pub type OnChange = Arc<dyn Fn(GroupId, &str, Level) + Send + Sync>;
 
-/// Identifies one target of one check while neither changes. Never reused within a process.
+/// Identifies one target of one check. The target gets a new key if the check or the target's
+/// address changes. Keys are never reused within a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct TargetKey(u64);
 
@@ -56,23 +59,26 @@ impl TargetKey {
     }
 }
 
-/// All checks of the configuration in force.
+/// The states of all health checks of the running configuration.
 #[derive(Debug, Default)]
 pub(super) struct Checks {
     groups: BTreeMap<GroupId, CheckedGroup>,
     positions: HashMap<TargetKey, Position>,
-    /// The last key given to a target.
+    /// The number of the most recently assigned `TargetKey`.
     last_key: u64,
-    /// Whether verdicts come from the cluster's votes.
+    /// Whether the groups' statuses follow the cluster's votes, instead of each new result on this
+    /// node.
     follows_votes: bool,
-    /// It is a node of a cluster, and decides without the others.
+    /// Whether this node belongs to a cluster, but currently sets its groups' statuses from its own
+    /// results.
     is_alone: bool,
     pub cluster_ids: ClusterIds,
-    /// Of all checks since the start, removed ones included.
+    /// The durations of all checks since the start, including checks that have been removed.
     pub durations: Durations,
 }
 
-/// The ids by which the nodes of a cluster vote on groups, if they differ from those in the file.
+/// The stick ids under which the nodes of a cluster vote on groups. It contains only groups whose
+/// stick id differs from their configured id.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ClusterIds(pub HashMap<GroupId, StickId>);
 
@@ -92,7 +98,7 @@ impl ClusterIds {
     }
 }
 
-/// Where a target is found in [`Checks::groups`].
+/// The group id and the indices by which a target is found in [`Checks::groups`].
 #[derive(Clone, Copy, Debug)]
 struct Position {
     group: GroupId,
@@ -102,7 +108,7 @@ struct Position {
 
 #[derive(Debug)]
 struct CheckedGroup {
-    /// As in [`PlannedGroup`](super::plan::PlannedGroup).
+    /// The group's id in the stick table. It stays the same when a reload renumbers the group.
     stick_id: StickId,
     has_left: bool,
     handle: String,
@@ -110,54 +116,58 @@ struct CheckedGroup {
     checks: Vec<Check>,
 }
 
-/// One check of one group.
+/// The state of one health check of one group.
 #[derive(Debug)]
 pub(super) struct Check {
     pub id: CheckId,
     pub definition: Arc<HealthCheck>,
-    /// What counts for the group.
+    /// The state that decides the group's status: the result of the cluster's vote, or else this
+    /// node's own state of the check.
     pub verdict: CheckState,
-    /// The votes, if the cluster found the check failing; otherwise empty.
+    /// A summary of the nodes' votes if the cluster has voted the check failing, and otherwise
+    /// empty.
     votes: String,
     fall: Option<Fall>,
     pub targets: Vec<CheckedTarget>,
 }
 
-/// One target of one check.
+/// The state of one address that a health check runs against.
 #[derive(Debug)]
 pub(super) struct CheckedTarget {
     pub key: TargetKey,
     pub target: TargetAddr,
-    /// The targets of the portmap that it stands for.
+    /// The targets of the group's portmap that the check of this address covers.
     pub serves: Vec<crate::config::PortRange>,
     pub probe: Arc<Probe>,
     pub streak: Streak,
     pub history: TargetHistory,
     first: FirstCheck,
-    /// The addresses of its host name that `first` is about; `None` until they are known.
+    /// The addresses that the target's host name had at the last look-up, or `None` before the
+    /// first look-up. They are used to detect that the name has moved to an unchecked server.
     addresses: Option<Vec<IpAddr>>,
-    /// Since when its host has not answered.
+    /// The time since which the target's host has not responded at all.
     unreachable_since: Option<Millis>,
-    /// When the last run began that has passed.
+    /// The start time of the last run that passed.
     passed_at: Millis,
-    /// If the last run has failed.
+    /// Details of the current series of failed runs, or `None` if the last run did not fail.
     failed: Option<FailedChecks>,
     last_runs: LastRuns,
-    /// Why it has its state; empty if it was never failing.
+    /// The message that explains the target's last change of state. It is empty if the target has
+    /// never been failing.
     reason: String,
 }
 
-/// A target, or a whole check, has changed its state.
+/// A change of a target, or of a whole check, between passing and failing.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct StateChange {
     pub group: GroupId,
     pub state: CheckState,
-    /// For the log.
+    /// The message that explains the change in the log.
     pub reason: String,
 }
 
 impl StateChange {
-    /// Reports the change to the proxy.
+    /// Passes the change to `on_change`, as a warning if the new state is failing.
     pub fn report(&self, on_change: &OnChange) {
         let level = match self.state {
             CheckState::Failing => Level::Warn,
@@ -167,19 +177,20 @@ impl StateChange {
     }
 }
 
-/// What [`Checks::saved`] is for.
+/// The occasion on which [`Checks::saved`] collects the states, which decides what is saved.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum SaveMode {
-    /// The process stops. The next one continues each streak.
+    /// The process is stopping. The counts of results in a row are saved too, so that the next
+    /// process can continue them.
     Stop,
-    /// More results will follow, and not every result is saved. Streaks are left out: by the time
-    /// the file is read, a later result may have broken them.
+    /// The process keeps running. The counts of results in a row are saved as 0, because not every
+    /// result is saved, so the counts could be outdated when the file is read.
     Running,
 }
 
 impl Checks {
-    /// Counts a result of a target. Returns the change if the target's state changed. A target that
-    /// a reload has removed is ignored.
+    /// Records the result of one run against a target. Returns the change if the target's state has
+    /// changed. A result for a target that a reload has removed is ignored.
     pub fn note(
         &mut self,
         key: TargetKey,
@@ -199,7 +210,8 @@ impl Checks {
         if matches!(outcome, Outcome::NotRun(_)) {
             return None;
         }
-        // Nothing was sent if the name did not resolve.
+        // Leave a zero duration out of the histogram: it means that nothing was sent, because the
+        // name did not resolve.
         if !took.is_zero() {
             self.durations.note(&check.definition, took);
         }
@@ -224,12 +236,14 @@ impl Checks {
         if !self.follows_votes {
             check.set_verdict(check.state(), self.is_alone);
         }
-        // Even with the same verdict the reason may name another target now.
+        // Update the status even if the check's overall state is unchanged, because the reason may
+        // now name another target.
         group.update_status();
         Some(change)
     }
 
-    /// Takes over the verdicts that the cluster has agreed on. Returns those that changed.
+    /// Sets each check to passing or failing as the cluster has voted, and updates the groups'
+    /// statuses. Returns the changes.
     pub fn apply_votes(&mut self, votes: &VoteState) -> Vec<StateChange> {
         let mut changes = Vec::new();
         for (&id, group) in &mut self.groups {
@@ -266,7 +280,7 @@ impl Checks {
         changes
     }
 
-    /// The state of every check on this node.
+    /// Returns the state of every check according to this node's own results.
     pub fn states(&self) -> BTreeMap<CheckKey, CheckState> {
         let groups = self.groups.iter();
         let checks = groups.flat_map(|(&id, group)| group.checks.iter().map(move |it| (id, it)));
@@ -275,8 +289,8 @@ impl Checks {
             .collect()
     }
 
-    /// The groups that are not Up because of their checks, by their ids in the cluster, each with
-    /// the reason.
+    /// Returns the cluster stick id, status and reason of each group that health checks have made
+    /// Draining or Disabled.
     pub fn statuses(&self) -> Vec<(StickId, Status, String)> {
         let groups = self.groups.iter().map(|(&id, group)| {
             let (status, reason) = group.status.with_reason();
@@ -287,7 +301,7 @@ impl Checks {
             .collect()
     }
 
-    /// What the state file holds.
+    /// Returns the state of every checked target, to be written to the state file.
     pub fn saved(&self, mode: SaveMode) -> Vec<SavedState> {
         let mut saved = Vec::new();
         for group in self.groups.values() {
@@ -307,7 +321,8 @@ impl Checks {
         saved
     }
 
-    /// The first group after this one that has checks.
+    /// Returns the lowest id above `after` of a group that has checks. With `None`, the search
+    /// starts at the first group.
     pub fn next_checked_group(&self, after: Option<GroupId>) -> Option<GroupId> {
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
         let mut groups = self.groups.range((from, Bound::Unbounded));
@@ -315,23 +330,23 @@ impl Checks {
         next.map(|(&id, _)| id)
     }
 
-    /// The checks of a group; empty if there is no such group.
+    /// Returns the checks of a group, or an empty slice if there is no such group.
     pub fn checks_of(&self, group: GroupId) -> &[Check] {
         let group = self.groups.get(&group);
         group.map_or(&[], |group| &group.checks)
     }
 
-    /// Whether this target is still checked.
+    /// Returns whether the target with this key is still checked.
     pub fn has(&self, key: TargetKey) -> bool {
         self.positions.contains_key(&key)
     }
 
-    /// What messages call a group.
+    /// Returns a group's number or name, as shown in messages.
     pub fn handle_of(&self, group: GroupId) -> &str {
         self.groups.get(&group).map_or("", |it| &it.handle)
     }
 
-    /// A target with its group and the definition of its check.
+    /// Returns the target with this key, together with its group and the definition of its check.
     pub fn target(&self, key: TargetKey) -> Option<(GroupId, &Arc<HealthCheck>, &CheckedTarget)> {
         let position = self.positions.get(&key)?;
         let check = &self.groups.get(&position.group)?.checks[position.check];
@@ -339,22 +354,24 @@ impl Checks {
         Some((position.group, &check.definition, target))
     }
 
-    /// The UDP target of a group at this address, or else its first one on the same host.
+    /// Returns the state of the group's UDP target at the `checked` address, or else of its first
+    /// UDP target on the same host.
     pub fn udp_target(&self, group: GroupId, checked: &TargetAddr) -> Option<Arc<TargetState>> {
         self.groups.get(&group)?.status.udp_target_at(checked)
     }
 
-    /// The checked targets that stand for a configured target of a group.
+    /// Returns the keys of the checked targets that cover `configured`, a target in the group's
+    /// portmap.
     pub fn keys_serving(&self, group: GroupId, configured: &TargetAddr) -> Vec<TargetKey> {
         let checks = self.checks_of(group).iter();
         let targets = checks.flat_map(|check| &check.targets);
         targets
-            .filter(|target| target.stands_for(configured))
+            .filter(|target| target.covers(configured))
             .map(|target| target.key)
             .collect()
     }
 
-    /// All targets, each with its group and the definition of its check.
+    /// Iterates over all checked targets, each with its group and the definition of its check.
     pub fn targets(&self) -> impl Iterator<Item = (GroupId, &Arc<HealthCheck>, &CheckedTarget)> {
         self.groups.iter().flat_map(|(&id, group)| {
             group.checks.iter().flat_map(move |check| {
@@ -367,14 +384,15 @@ impl Checks {
 }
 
 impl CheckedGroup {
-    /// The status is the most severe `fall_action` of the failing checks.
+    /// Sets the group's status to the most severe `fall_action` of its failing checks. A group
+    /// whose address has left the DNS name of `discover` is at least Draining.
     fn update_status(&self) {
         let checks = self.checks.iter();
         let failing = checks.filter(|check| {
             check.verdict == CheckState::Failing || check.fall == Some(Fall::Certain)
         });
         let mut worst: (Status, Option<&Check>) = (Status::Up, None);
-        // Of equally severe checks the first gives the reason.
+        // If several failing checks are equally severe, the first check provides the reason.
         for check in failing {
             let status = check.status_if_failing();
             if status > worst.0 {
@@ -391,7 +409,9 @@ impl CheckedGroup {
         self.status.set(worst.0, &reason);
     }
 
-    /// Publishes what this node's own checks have seen, except those that only watch.
+    /// Publishes this node's own observations to the proxy: whether the first check has passed,
+    /// which checks failed last, and since when the host is unreachable. Checks with
+    /// `fall_action = "Up"` are ignored.
     fn update_observations(&self) {
         let checks = self.checks.iter();
         let deciding = checks.filter(|check| check.definition.fall_action != FallAction::Up);
@@ -407,7 +427,8 @@ impl CheckedGroup {
 }
 
 impl Check {
-    /// The state on this node: failing if any target is.
+    /// Returns the check's state according to this node's own results: failing if any of its
+    /// targets is failing.
     pub fn state(&self) -> CheckState {
         match self.failing_target() {
             Some(_) => CheckState::Failing,
@@ -428,7 +449,8 @@ impl Check {
         targets.find(|target| target.streak.state == CheckState::Failing)
     }
 
-    /// Why the check is failing: the first failing target, and the votes.
+    /// Returns why the check is failing: the reason of its first failing target, followed by the
+    /// nodes' votes.
     fn reason(&self) -> String {
         let reason = match self.failing_target() {
             Some(target) => target.reason.clone(),
@@ -442,13 +464,14 @@ impl Check {
 }
 
 impl CheckedTarget {
-    fn stands_for(&self, configured: &TargetAddr) -> bool {
+    fn covers(&self, configured: &TargetAddr) -> bool {
         self.serves
             .iter()
             .any(|it| it.port_of(configured).is_some())
     }
 
-    /// Notes what a result shows apart from rise and fall. Returns whether that is new.
+    /// Updates the observations that ignore `rise` and `fall`: the first result, an unreachable
+    /// host, and the last failure. Returns whether any of them has changed.
     fn observe(&mut self, outcome: &Outcome, started: Millis) -> bool {
         let before = (self.first, self.unreachable_since, self.failed);
         self.first = first_results::after(self.first, outcome);
@@ -471,13 +494,13 @@ impl CheckedTarget {
         before != (self.first, self.unreachable_since, self.failed)
     }
 
-    /// The name of the check and its target in the log.
+    /// Returns the name of the check and this target for log lines.
     pub fn title(&self, check: &HealthCheck) -> String {
         format!("health check {} at {}", check.title(), self.target)
     }
 }
 
-/// `once`, `3 times in a row`.
+/// Formats a count for messages, as `once` or as `3 times in a row`.
 fn times_in_a_row(count: u32) -> String {
     match count {
         1 => "once".to_owned(),

@@ -1,4 +1,5 @@
-//! When a node of a cluster takes its own results as verdicts, and when the votes again.
+//! Switches a cluster node between two sources for its groups' statuses: the nodes' votes, and its
+//! own check results.
 
 use super::{Check, CheckState, Checks, StateChange};
 use crate::config::FallAction;
@@ -6,16 +7,17 @@ use crate::health::check_id::CheckKey;
 use crate::health::votes::VoteState;
 
 impl Checks {
-    /// From now on the cluster's votes give the verdicts. Until there are any, the present ones
-    /// stay.
+    /// Makes the cluster's votes decide the groups' statuses from now on. The current statuses stay
+    /// until votes arrive.
     pub fn follow_votes(&mut self) {
         self.follows_votes = true;
         if std::mem::take(&mut self.is_alone) {
-            self.forget_doubtful_falls();
+            self.cancel_unconfirmed_holds();
         }
     }
 
-    /// From now on this node's own results give the verdicts. Returns those that changed.
+    /// Makes this node's own results decide the groups' statuses from now on. Returns the checks
+    /// whose effective state has changed.
     pub fn decide_alone(&mut self) -> Vec<StateChange> {
         if !self.follows_votes {
             return Vec::new();
@@ -24,10 +26,13 @@ impl Checks {
         self.take_own_results(|_, _| true)
     }
 
-    /// Takes the present results as verdicts, on a node that is in the cluster but gets no votes after `last`.
+    /// Uses this node's current results in place of the votes, on a node that is still in the
+    /// cluster but receives no votes. `last` is the last vote state that it received. Returns the
+    /// checks whose effective state has changed.
     ///
-    /// They may reach all nodes, so they must not harm a client that is being served. They can drain a group or
-    /// bring it back, but not disable or hold one that the votes have left in.
+    /// These results may spread to all nodes, so they must not harm clients that are being served.
+    /// They can drain a group or bring it back. They cannot disable a group or give it a hold,
+    /// unless the check was already failing in `last`.
     pub fn replace_votes(&mut self, last: &VoteState) -> Vec<StateChange> {
         self.follows_votes = true;
         self.take_own_results(|key, check| {
@@ -39,7 +44,8 @@ impl Checks {
         })
     }
 
-    /// Whether this node's own results stand in for votes that it does not get.
+    /// Returns whether this node is still in the cluster, but uses its own results because it
+    /// receives no votes.
     pub(super) fn replaces_votes(&self) -> bool {
         self.follows_votes && self.is_alone
     }
@@ -70,7 +76,7 @@ impl Checks {
         changes
     }
 
-    /// Whether these votes would disable a group by a check that passes here.
+    /// Returns whether `votes` would disable a group because of a check that passes on this node.
     pub fn would_be_disabled(&self, votes: &VoteState) -> bool {
         self.groups.iter().any(|(&id, group)| {
             group.checks.iter().any(|check| {

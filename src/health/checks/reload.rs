@@ -1,5 +1,5 @@
-//! The checks of a new configuration. What the configuration leaves unchanged keeps its state; so
-//! do, at the start, the checks in the state file.
+//! Builds the checks of a new configuration. Checks that the reload leaves unchanged keep their
+//! state. At the start of the process, the states are restored from the state file.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -14,18 +14,20 @@ use crate::health::streak::{CheckState, Streak};
 
 use super::{Check, CheckedGroup, CheckedTarget, Checks, Position, TargetKey, times_in_a_row};
 
-/// What an earlier configuration has for a planned check.
+/// The check of the previous configuration, if any, that corresponds to a check of the new
+/// configuration.
 enum Previous<'a> {
-    /// The same definition: the check goes on.
+    /// The previous check has the same definition, so the check continues with its whole state.
     Same(&'a Check),
-    /// A check that is gone and had the same probe. Its targets keep their state and start a new
-    /// streak.
+    /// A removed check sent and expected the same, and differed only in thresholds, times or
+    /// `fall_action`. The targets keep their states, but their counts of results in a row restart.
     OtherThresholds(&'a Check),
     None,
 }
 
 impl Checks {
-    /// The checks of a new plan. Sets the statuses in the plan.
+    /// Builds the checks for a new plan, carrying over the states of matching checks in `self`.
+    /// Also sets the groups' statuses in `plan`.
     pub fn for_plan(&self, plan: &Plan) -> Checks {
         let mut next = Checks {
             last_key: self.last_key,
@@ -96,7 +98,9 @@ impl Checks {
         let known = previous.target(target);
         let (key, probe, streak) = match (previous, known) {
             (Previous::Same(old), Some(known)) => {
-                // The id covers neither the group's header nor the contents of a CA file.
+                // Reuse the probe only if all its settings are unchanged. An equal check id is not
+                // enough: the id covers neither the group's PROXY protocol header nor the content
+                // of a CA file.
                 let is_same = known.probe.send_proxy == check.send_proxy
                     && known.probe.repeats_header == check.repeats_header
                     && old.definition == check.definition;
@@ -152,8 +156,8 @@ impl Checks {
         positions
     }
 
-    /// Takes over the states from the state file, except those of checks that are gone. Returns the
-    /// number of failing targets.
+    /// Restores the targets' states from the state file, skipping checks that are no longer
+    /// configured. Returns the number of failing targets.
     pub fn restore(&mut self, saved: &[SavedState]) -> usize {
         let mut failing = 0;
         let groups = self.groups.values_mut();
@@ -184,7 +188,8 @@ impl Checks {
         failing
     }
 
-    /// Updates the status of all groups, and first, on a standalone node, all verdicts.
+    /// Recomputes the status of every group. Unless the cluster's votes apply, first makes each
+    /// check's own state the state that decides the status.
     pub(super) fn update_all(&mut self) {
         for group in self.groups.values_mut() {
             if !self.follows_votes {

@@ -1,22 +1,24 @@
-//! The checks as threads share them.
+//! The locks through which threads share the health checks.
 //!
-//! A reload must not miss a result, so no result is counted between its plan and its end, and that
-//! may take as long as opening listeners does. Statistics don't wait for it: they read the checks
-//! as they were before. Hence two locks.
+//! A reload must not miss a result, so no result is recorded while a reload is in progress. That
+//! may take as long as opening listeners does. Statistics must not wait that long, and read the old
+//! checks meanwhile. So there are two locks: a long-held lock for writers, and a briefly held lock
+//! for the data.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use super::Checks;
 
-/// The checks, and a lock that is held by whoever changes them.
+/// The health checks, with an additional lock that a thread must hold to change them.
 #[derive(Debug, Default)]
 pub(in crate::health) struct SharedChecks {
-    /// Taken before `checks`, never after.
+    /// The lock that a thread holds while it changes the checks. Always take it before `checks`,
+    /// never after.
     writer: Mutex<()>,
     checks: Mutex<Checks>,
 }
 
-/// The right to change the checks. Nobody else changes them until it is dropped.
+/// A guard that grants the exclusive right to change the checks, until it is dropped.
 #[derive(Debug)]
 pub(in crate::health) struct Writer<'a> {
     shared: &'a SharedChecks,
@@ -31,7 +33,7 @@ impl SharedChecks {
         }
     }
 
-    /// Waits for the right to change the checks, if necessary until a reload ends.
+    /// Takes the exclusive right to change the checks. Blocks while a reload is in progress.
     pub fn write(&self) -> Writer<'_> {
         Writer {
             shared: self,
@@ -39,14 +41,16 @@ impl SharedChecks {
         }
     }
 
-    /// The checks, for reading. Does not wait for reloads, so keep it only briefly.
+    /// Locks the checks for reading, without waiting for a reload. Hold the guard only briefly,
+    /// because it blocks all other access.
     pub fn read(&self) -> MutexGuard<'_, Checks> {
         self.checks.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Writer<'_> {
-    /// The checks, for changes. Others can read them again when the guard is dropped.
+    /// Locks the checks in order to change them. Readers are blocked only until the returned guard
+    /// is dropped.
     pub fn checks(&self) -> MutexGuard<'_, Checks> {
         self.shared.read()
     }

@@ -1,4 +1,4 @@
-//! Rise, fall, statuses and reloads, without threads.
+//! Tests of `rise`, `fall`, group statuses and reloads, without threads.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use crate::health::descriptors;
 use crate::health::plan::Plan;
 use crate::health::probe::Failure;
 
-/// A configuration with these groups, each given by its id and further lines.
+/// Builds a configuration from pairs of a group id and additional TOML lines for that group.
 fn groups(groups: &[(u32, &str)]) -> ProcessSettings {
     let mut text = "ports = [1000, 1001]\nexpiration = 10\n".to_owned();
     for (id, extra) in groups {
@@ -23,7 +23,7 @@ fn check(group: u32, keys: &str) -> String {
     format!("[[groups.{group}.healthchecks]]\n{keys}")
 }
 
-/// The checks with their plan.
+/// The health checks under test, with the plan that holds their groups' statuses.
 struct Running {
     checks: Checks,
     plan: Plan,
@@ -41,7 +41,7 @@ impl Running {
         self.checks = self.checks.for_plan(&self.plan);
     }
 
-    /// The targets of a group's checks, in order.
+    /// Returns the keys of the targets of a group's checks, in order.
     fn keys(&self, group: u32) -> Vec<TargetKey> {
         let targets = self.checks.targets();
         let own = targets.filter(|(id, _, _)| *id == GroupId(group));
@@ -57,7 +57,8 @@ impl Running {
         self.checks.note(key, &outcome, took, Millis::default())
     }
 
-    /// Adds results for every target of the group: `+` passed, `-` failed.
+    /// Records a series of results for every target of the group. In `results`, `+` is a pass and
+    /// `-` is a failure.
     fn note_all(&mut self, group: u32, results: &str) {
         for result in results.chars() {
             for key in self.keys(group) {
@@ -73,7 +74,7 @@ impl Running {
 
 #[test]
 fn the_status_follows_rise_and_fall() {
-    // After each result: U for Up, D for Draining.
+    // `expected` has the group's status after each result: U for Up, D for Draining.
     for (fall, rise, results, expected) in [
         (3, 5, "---", "UUD"),
         (3, 5, "--+---", "UUUUUD"),
@@ -242,7 +243,8 @@ fn a_removed_check_no_longer_affects_the_group() {
     let draining = running.plan.status(GroupId(1));
     running.reload(&groups(&[(1, "")]));
     assert_eq!(running.status(1), Status::Up);
-    // The previous plan is unchanged, in case it is still in use.
+    // The reload must not change the status in the previous plan, because that plan may still be in
+    // use.
     assert_eq!(draining.status(), Status::Draining);
 }
 
@@ -306,7 +308,7 @@ fn results_of_removed_checks_are_ignored() {
     for key in gone {
         assert_eq!(running.note(key, false), None);
     }
-    // Keys are never reused.
+    // A check that is added again gets new target keys, because keys are never reused.
     let gone = running.keys(1);
     running.reload(&groups(&[(1, &check(1, "fall = 1"))]));
     assert!(running.keys(1).iter().all(|key| !gone.contains(key)));
@@ -334,7 +336,7 @@ fn saved_states_are_restored_for_checks_that_still_exist() {
         reason.contains("was failing when its state was saved"),
         "{reason}"
     );
-    // One success was saved, so the second is enough.
+    // One success was saved and `rise` is 2, so one more success brings the group Up.
     running.note_all(1, "+");
     assert_eq!(running.status(1), Status::Up);
     assert_eq!(
@@ -344,7 +346,8 @@ fn saved_states_are_restored_for_checks_that_still_exist() {
     );
 }
 
-/// Not every result is saved, so a streak in the file might have been broken since.
+/// While checks run, the count of results in a row is saved as 0. Not every result is saved, so a
+/// saved count could be outdated.
 #[test]
 fn streaks_are_not_saved_while_checks_are_running() {
     let mut running = Running::start(&groups(&[(1, &check(1, "fall = 3"))]));
@@ -385,7 +388,8 @@ fn a_saved_streak_never_changes_the_state_without_a_new_result() {
     assert_eq!(running.status(1), Status::Up);
 }
 
-/// Rise and fall in their simplest form: looks at all results again.
+/// Computes the state that `rise` and `fall` should give after `results`. This naive reference
+/// implementation rescans the results at every step.
 fn expected_state(results: &[bool], check: &HealthCheck) -> CheckState {
     let mut state = CheckState::Passing;
     let mut since = 0;
@@ -510,7 +514,8 @@ fn a_server_is_trusted_from_its_first_pass_until_its_check_or_address_changes() 
     assert_eq!(first(&running), FirstCheck::Passed, "it only watches");
 }
 
-/// Groups 1 and 2 with a check that has `rise = "manual"`. Each result comes a second after the last one.
+/// A fixture with groups 1 and 2, each with a check that has `rise = "manual"`. The second field is
+/// the time, which advances by one second for each result.
 struct Manual(Running, Millis);
 
 impl Manual {
@@ -520,7 +525,8 @@ impl Manual {
         Manual(Running::start(&config), Millis(1_000))
     }
 
-    /// `1+` is a pass of group 1, `2-` a failure of group 2. Returns the groups that are due for a hold.
+    /// Records the space-separated `results`, in which `1+` is a pass of group 1 and `2-` is a
+    /// failure of group 2. Returns the groups that should now get a hold.
     fn play(&mut self, results: &str) -> Vec<u32> {
         for result in results.split(' ').map(str::as_bytes) {
             let key = self.0.keys((result[0] - b'0').into())[0];
@@ -545,7 +551,7 @@ fn only_a_server_that_has_passed_falls_and_it_stays_out_until_it_has_its_hold() 
         [1, 2].map(|it| manual.0.status(it)),
         [Status::Draining, Status::Up]
     );
-    manual.0.checks.forget_falls(GroupId(1));
+    manual.0.checks.clear_pending_hold(GroupId(1));
     assert_eq!(
         manual.0.status(1),
         Status::Up,

@@ -1,4 +1,5 @@
-//! The number of threads over time. The tests choose the time.
+//! Tests of how the pool changes its number of threads. The tests pass in the time instead of
+//! sleeping.
 
 #![allow(clippy::unwrap_used, reason = "in a test it is an assertion")]
 
@@ -8,7 +9,8 @@ use super::*;
 use crate::config::TargetAddr;
 use crate::health::test_support::http_check;
 
-/// A pool with this many checks of a server that never answers. The listener must live on.
+/// Returns a pool with `checks` queued checks of a server that never answers. The caller must keep
+/// the returned listener alive.
 fn with_hanging_checks(
     checks: u64,
     max: usize,
@@ -58,7 +60,8 @@ fn there_are_never_more_threads_than_allowed() {
     assert_eq!(pool.threads(), 10);
 }
 
-/// On a busy processor checks wait although none hangs. More threads would make it busier.
+/// On a busy processor, checks are queued although no check hangs. The pool must not add threads
+/// then, because they would only add load.
 #[test]
 fn a_queue_that_moves_gets_no_more_threads() {
     let start = Instant::now();
@@ -71,7 +74,7 @@ fn a_queue_that_moves_gets_no_more_threads() {
         pool.adjust(start + MAX_WAIT * step).unwrap();
         assert_eq!(pool.threads(), INITIAL_THREADS);
     }
-    // Now the queue stops moving.
+    // No further results arrive, so the pool doubles its threads.
     pool.adjust(start + MAX_WAIT * 21).unwrap();
     assert_eq!(pool.threads(), INITIAL_THREADS * 2);
 }

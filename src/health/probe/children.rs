@@ -1,4 +1,5 @@
-//! The child processes: programs of checks, and the orphans that process 1 of a container inherits.
+//! Tracks and reaps child processes: the programs that checks run, and the orphans that this
+//! process inherits as process 1 of a container.
 
 use std::io;
 use std::process::{Child, ExitStatus};
@@ -14,9 +15,9 @@ static PROGRAMS: Mutex<Programs> = Mutex::new(Programs {
 });
 
 struct Programs {
-    /// Programs whose ids are not known yet.
+    /// The number of programs that are being started, and whose process ids are not known yet.
     starting: usize,
-    /// Each leads a process group.
+    /// The process ids of the running programs. Each program leads its own process group.
     running: Vec<Pid>,
 }
 
@@ -24,7 +25,7 @@ fn programs() -> MutexGuard<'static, Programs> {
     PROGRAMS.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Starts a program. Only [`finish`] reaps it.
+/// Starts a program with `spawn` and registers it, so that only [`finish`] reaps it.
 pub(super) fn start(spawn: impl FnOnce() -> io::Result<Child>) -> io::Result<Child> {
     programs().starting += 1;
     let child = spawn();
@@ -34,29 +35,31 @@ pub(super) fn start(spawn: impl FnOnce() -> io::Result<Child>) -> io::Result<Chi
     child
 }
 
-/// Kills all that is left of a program's process group, and reaps the program.
+/// Kills the remaining processes in a program's process group, reaps the program, and returns its
+/// exit status.
 pub(super) fn finish(mut child: Child) -> io::Result<ExitStatus> {
     let group = Pid::from_child(&child);
     kill_group(group);
-    let _ = child.kill(); // it may have left the group
+    let _ = child.kill(); // the program may have left its process group
     let status = child.wait();
     programs().running.retain(|&it| it != group);
     reap_orphans();
     status
 }
 
-/// For the end of this process, after which nothing would enforce their `timeout`.
+/// Kills the programs of all running checks. Call this before this process exits, because
+/// afterwards nothing would enforce their `timeout`.
 pub(in crate::health) fn kill_running_commands() {
     programs().running.iter().copied().for_each(kill_group);
 }
 
 fn kill_group(group: Pid) {
-    // It fails if all have ended.
+    // Ignore the result: the call fails if all processes of the group have already exited.
     let _ = process::kill_process_group(group, Signal::KILL);
 }
 
-/// As process 1, reaps the children that have ended. It stops at the program of a check, whose status must
-/// not be lost; [`finish`] then continues.
+/// Reaps exited orphans if this process is process 1. Stops at an exited program of a check, so
+/// that its exit status is not lost; [`finish`] then reaps the remaining orphans.
 pub(crate) fn reap_orphans() {
     if !process::getpid().is_init() {
         return;

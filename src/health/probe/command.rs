@@ -1,4 +1,5 @@
-//! Checks that run a program. It gets nothing of this process but its user and its limits.
+//! Health checks that run a program. The program inherits this process's user and resource limits,
+//! but not its environment, file descriptors or capabilities.
 
 use std::io::{self, ErrorKind, PipeReader, PipeWriter, Read};
 use std::os::unix::process::{CommandExt, ExitStatusExt};
@@ -18,19 +19,20 @@ use crate::net::sys;
 
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
-/// The most output that is read. A program that writes more is killed.
+/// The maximum output that is read from a check's program. A program that writes more is killed.
 const MAX_OUTPUT_BYTES: usize = 1024 * 1024;
 
-/// Limits of the time between two looks at whether the program has ended. The pause doubles.
+/// The shortest and the longest pause between two polls of whether the program has exited. The
+/// pause doubles after each poll.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(50));
 
-/// The program that checks one target.
+/// A health check that runs a program against one target.
 #[derive(Debug)]
 pub(super) struct CommandProbe {
     command: CheckCommand,
-    /// What the output must contain, in this order.
+    /// The patterns that the program's output must contain, in this order.
     steps: Vec<Step>,
-    /// `None` if the target is no host name.
+    /// The target's host name, or `None` if the target is an IP address or a Unix socket.
     host: Option<String>,
     protocol: Protocol,
 }
@@ -53,7 +55,8 @@ impl CommandProbe {
         }
     }
 
-    /// Runs the program for one address of the target. `timeout` is the time until `deadline`.
+    /// Runs the program for one address of the target, and kills it at `deadline`. `timeout` is the
+    /// time until `deadline`, used in error messages.
     pub fn run(&self, endpoint: &Endpoint, deadline: Deadline, timeout: Duration) -> Outcome {
         let started = io::pipe().and_then(|(output, writer)| {
             rustix::io::ioctl_fionbio(&output, true)?;
@@ -86,7 +89,8 @@ impl CommandProbe {
         }))
     }
 
-    /// Each search begins after the previous match.
+    /// Returns the first expected pattern that is missing from `output`, or `None` if all are
+    /// found. Each search begins after the previous match.
     fn first_missing(&self, mut output: &[u8]) -> Option<&Pattern> {
         for step in &self.steps {
             if let Step::Expect(pattern) = step {
@@ -137,8 +141,11 @@ fn why_not_started(error: &io::Error) -> String {
     format!("{error}{hint}")
 }
 
-/// Capabilities belong to a thread, so a new one gives them up and starts the program. Doing that
-/// between fork(2) and exec(2) would copy the page tables of this process, and stall its workers.
+/// Starts the program without capabilities or inherited file descriptors.
+///
+/// Capabilities belong to a thread, so a new thread drops them and then starts the program.
+/// Dropping them between fork(2) and exec(2) would require copying this process's page tables,
+/// which would stall its workers.
 fn spawn_without_rights(mut command: Command) -> io::Result<Child> {
     let spawn = move || {
         sys::close_descriptors_at_exec();
@@ -149,7 +156,8 @@ fn spawn_without_rights(mut command: Command) -> io::Result<Child> {
             permitted: CapabilitySet::empty(),
             inheritable: CapabilitySet::empty(),
         };
-        // A sandbox may forbid this call. Only root needs it: others pass on ambient capabilities alone.
+        // A sandbox may forbid this call. Treat that as an error only for root: other users pass on
+        // only ambient capabilities, which are already cleared.
         match rustix::thread::set_capabilities(None, none) {
             Err(error) if process::geteuid().is_root() => Err(error.into()),
             _ => command.spawn(),
@@ -160,10 +168,11 @@ fn spawn_without_rights(mut command: Command) -> io::Result<Child> {
     ended.expect("a panic ends the process")
 }
 
-/// A program that has started.
+/// A running program of a check, with the output collected so far.
 struct Program {
     child: Child,
-    /// `None` at its end.
+    /// The pipe from the program's standard output and standard error, or `None` once the pipe has
+    /// reached its end.
     pipe: Option<PipeReader>,
     output: Vec<u8>,
 }
@@ -177,7 +186,9 @@ impl Program {
         }
     }
 
-    /// Returns whether it has ended by itself. It is not reaped, so that its id stays taken.
+    /// Collects the program's output until the program exits, the deadline passes, or the output is
+    /// too large. Returns whether the program has exited. The program is not reaped, so that its
+    /// process id cannot be reused yet.
     fn await_end(&mut self, deadline: Deadline) -> bool {
         let only_look = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
         let mut pause = PAUSE.0;
@@ -193,7 +204,8 @@ impl Program {
                 return has_ended;
             }
             if was_open && self.pipe.is_none() {
-                pause = PAUSE.0; // it is about to end
+                // poll soon: the program has closed its output, and is about to exit
+                pause = PAUSE.0;
             }
             let pipes = self.pipe.iter().map(|it| PollFd::new(it, PollFlags::IN));
             let timeout = Timespec::try_from(pause.min(left)).unwrap_or_default();

@@ -1,4 +1,5 @@
-//! The connection of a check: to an address or a Unix socket, from `bind_source` if it is set.
+//! The connection of a health check, to an IP address or a Unix socket. It uses `bind_source` if
+//! that is set.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::os::fd::OwnedFd;
@@ -23,22 +24,22 @@ use crate::util::clock::Clock;
 
 use super::{Deadline, Failure, MAX_ANSWER_BYTES, NotRun, Outcome};
 
-/// A connected stream or UDP socket. Each call has a deadline.
+/// A check's connected stream socket or UDP socket. Every blocking method takes a deadline.
 #[derive(Debug)]
 pub(super) struct Connection {
     socket: OwnedFd,
     pub protocol: Protocol,
-    /// The target's address; `None` for a Unix socket.
+    /// The target's address, or `None` for a Unix socket.
     target: Option<SocketAddr>,
     has_received: AtomicBool,
 }
 
 impl Connection {
     /// Connects within `timeout`, from the same source addresses as clients' connections. `runs`
-    /// counts the runs of the probe, so that they use the addresses in turn.
+    /// counts the check's connects, so that they rotate through the source addresses.
     ///
     /// # Errors
-    /// The outcome of the check.
+    /// If the connect fails, returns the resulting outcome of the check.
     pub fn open(
         endpoint: &Endpoint,
         protocol: Protocol,
@@ -66,32 +67,36 @@ impl Connection {
         }
     }
 
-    /// Resets a connection to an IP address before the server's program accepts it. A TCP check
-    /// only needs the answer of the server's kernel. The handshake is complete when this side
-    /// acknowledges that answer, which it does 200 ms later ([`to_ip`]), or never if it sends a
-    /// reset before. Otherwise MySQL and others would count the connection as a failed login and
-    /// block this host's address.
+    /// Resets a TCP connection before the server's program can accept it.
+    ///
+    /// A plain TCP check needs only the SYN-ACK of the server's kernel. This side delays the final
+    /// ACK by 200 ms (see [`begin_connect`]), so the reset arrives first and the handshake never
+    /// completes. Otherwise MySQL and other servers would count the connection as a failed login,
+    /// and block this host's address.
     pub fn abort(self) {
         if self.target.is_some() {
-            // If this fails, the server sees a normal close, and the check has still passed.
+            // Ignore an error: the server then sees a normal close, and the check has still passed.
             let _ = sockopt::set_socket_linger(&self.socket, Some(Duration::ZERO));
         }
     }
 
-    /// Sends the delayed last step of the TCP handshake now, for a server that speaks first.
+    /// Sends the delayed final ACK of the TCP handshake now, so that a server that sends first can
+    /// begin.
     pub fn complete_handshake(&self) {
         if self.protocol == Protocol::Tcp && self.target.is_some() {
             let _ = sockopt::set_tcp_quickack(&self.socket, true);
         }
     }
 
-    /// Ends the stream towards the server, unless the server has reset it.
+    /// Shuts down the sending side of the connection. An error, such as after a reset by the
+    /// server, is ignored.
     pub fn finish_sending(&self) {
         let _ = rustix::net::shutdown(&self.socket, Shutdown::Write);
     }
 
-    /// Reads until the server closes, for a part of the time left. Closing with unread bytes would
-    /// reset the connection, which servers log as an error.
+    /// Discards incoming data until the server closes the connection, for at most half of the
+    /// remaining time or one second. Closing with unread data would reset the connection, which
+    /// servers log as an error.
     pub fn wait_for_close(&self, deadline: Deadline) {
         let (deadline, mut buffer, mut total) = (deadline.halfway(), [0; 4096], 0);
         while total < MAX_ANSWER_BYTES
@@ -105,13 +110,14 @@ impl Connection {
         self.has_received.load(Ordering::Relaxed)
     }
 
-    /// Whether a datagram has not left this host yet, as while ARP looks for the next one.
+    /// Returns whether a sent datagram is still queued on this host, as happens while ARP resolves
+    /// the next hop.
     pub fn has_unsent(&self) -> bool {
         sys::unsent_bytes(&self.socket).is_ok_and(|bytes| bytes > 0)
     }
 
-    /// The addresses of both ends. A Unix socket has none; this host's loopback address stands for
-    /// them.
+    /// Returns the addresses of both ends of the connection. For a Unix socket, returns the
+    /// loopback address for both ends.
     pub fn ends(&self) -> Addresses {
         const LOCAL: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 65_535);
         let own = getsockname(&self.socket).ok();
@@ -122,11 +128,12 @@ impl Connection {
         }
     }
 
-    /// Sends all bytes, in one piece if the socket's buffer has room. Over UDP they are one datagram,
-    /// which may be empty.
+    /// Sends all bytes, with a single system call if the socket's buffer has room. Over UDP the
+    /// bytes form one datagram, which may be empty.
     ///
     /// # Errors
-    /// TIMEDOUT if not all could be sent by the deadline, otherwise the system's error.
+    /// Returns `TIMEDOUT` if not all bytes could be sent by the deadline, and otherwise the
+    /// system's error.
     pub fn send(&self, mut bytes: &[u8], deadline: Deadline) -> Result<(), Errno> {
         let flags = SendFlags::DONTWAIT | SendFlags::NOSIGNAL;
         while !bytes.is_empty() || self.protocol == Protocol::Udp {
@@ -141,14 +148,14 @@ impl Connection {
         Ok(())
     }
 
-    /// Waits for bytes and receives those that have arrived. Returns 0 at the end of the stream, and
-    /// for an empty datagram.
+    /// Waits for data, reads it into `buffer`, and returns its length. Returns 0 at the end of the
+    /// stream, and for an empty datagram.
     ///
     /// # Errors
-    /// TIMEDOUT if nothing arrived by the deadline, otherwise the system's error.
+    /// Returns `TIMEDOUT` if nothing has arrived by the deadline, and otherwise the system's error.
     pub fn receive(&self, buffer: &mut [u8], deadline: Deadline) -> Result<usize, Errno> {
         loop {
-            // An answer hardly ever arrives at once, so wait first.
+            // Wait before reading, because an answer has hardly ever arrived already.
             wait(&self.socket, PollFlags::IN, deadline)?;
             match rustix::net::recv(&self.socket, &mut *buffer, RecvFlags::DONTWAIT) {
                 Ok((count, _)) => {
@@ -162,9 +169,11 @@ impl Connection {
     }
 }
 
-/// Waits for one of these events, or for an error or end of stream, which the next call returns. An
-/// event that has happened counts even after the deadline: this process may have been late, not the
-/// target.
+/// Waits until the socket has one of the `events`, an error, or the end of the stream. The caller's
+/// next call on the socket reports which.
+///
+/// An event that has already happened is accepted even after the deadline, because this process may
+/// have been late rather than the target.
 fn wait(socket: &OwnedFd, events: PollFlags, deadline: Deadline) -> Result<(), Errno> {
     loop {
         let left = deadline.left();
@@ -178,7 +187,7 @@ fn wait(socket: &OwnedFd, events: PollFlags, deadline: Deadline) -> Result<(), E
     }
 }
 
-/// Connects to an address, from `source` if it is given.
+/// Connects to an IP address, from the `source` address if that is given.
 fn to_ip(
     address: SocketAddr,
     protocol: Protocol,
@@ -192,8 +201,8 @@ fn to_ip(
     not_itself(socket, address, source.is_some())
 }
 
-/// Opens a non-blocking socket and starts its connect. (With a timeout of the socket itself, a
-/// thousand checks would end at the same of the kernel's coarse ticks.)
+/// Opens a non-blocking socket and starts connecting it. A blocking socket with a timeout is not
+/// used, because the kernel's coarse timer would make a thousand checks time out at the same tick.
 pub(super) fn begin_connect(
     address: SocketAddr,
     protocol: Protocol,
@@ -206,9 +215,9 @@ pub(super) fn begin_connect(
     let socket = open_socket(family(address.ip()), kind, SocketFlags::NONBLOCK)?;
     if protocol == Protocol::Tcp {
         sockopt::set_tcp_nodelay(&socket, true).map_err(Fault::Local)?;
-        // Delays the last step of the handshake until this side sends a request or a reset
-        // ([`Connection::abort`]). Without this option the check works, but the server sees the
-        // connection.
+        // Delay the final ACK of the handshake until this side sends a request or a reset (see
+        // `Connection::abort`). If setting this option fails, the check still works, but the
+        // server's program sees the connection.
         let _ = sockopt::set_tcp_quickack(&socket, false);
     } else {
         sys::report_icmp_errors(&socket, address.is_ipv6());
@@ -218,8 +227,9 @@ pub(super) fn begin_connect(
     }
     let begun = rustix::net::connect(&socket, &address);
     if protocol == Protocol::Tcp {
-        // Lets a listener of this host use the port, even in TIME_WAIT (socket(7)). The kernel has
-        // chosen the port by now.
+        // Allow a listener on this host to bind this socket's local port, even in TIME_WAIT
+        // (socket(7)). The kernel has already chosen the port, so the option does not affect that
+        // choice.
         let _ = sockopt::set_socket_reuseaddr(&socket, true);
     }
     match begun {
@@ -243,7 +253,7 @@ fn to_unix(path: &UnixPath, deadline: Deadline) -> Result<OwnedFd, Fault> {
     )?;
     match connect_to_unix(&socket, &address, deadline) {
         Ok(()) => Ok(socket),
-        // The backlog was full until the deadline.
+        // The listener's backlog stayed full until the deadline, so report a timeout.
         Err(Errno::AGAIN) => Err(Fault::Target(Errno::TIMEDOUT)),
         Err(error) => Err(Fault::of(error)),
     }
@@ -258,18 +268,21 @@ fn open_socket(
     rustix::net::socket_with(family, kind, flags, None).map_err(Fault::of)
 }
 
-/// Waits until a TCP connect has ended.
+/// Waits until a non-blocking TCP connect has succeeded or failed.
 pub(super) fn await_connect(socket: &OwnedFd, deadline: Deadline) -> Result<(), Errno> {
     wait(socket, PollFlags::OUT, deadline)?;
     match sockopt::socket_error(socket)? {
-        // A reset during the handshake is reported as a refusal, so this one came later.
+        // Treat a reset as a successful connect: it came after the handshake, because a reset
+        // during the handshake is reported as a refusal.
         Err(Errno::CONNRESET | Errno::PIPE) => Ok(()),
         settled => settled,
     }
 }
 
-/// Connects a Unix socket. The call blocks while the listener's backlog is full, and no event tells
-/// when it has room. SO_SNDTIMEO limits the wait (socket(7)); then the call fails with AGAIN.
+/// Connects a blocking Unix socket, and fails with `AGAIN` at the deadline.
+///
+/// The connect blocks while the listener's backlog is full, and poll(2) cannot report when the
+/// backlog has room. So `SO_SNDTIMEO` limits the wait (socket(7)).
 fn connect_to_unix(
     socket: &OwnedFd,
     address: &SocketAddrUnix,
@@ -282,14 +295,15 @@ fn connect_to_unix(
         }
         sockopt::set_socket_timeout(socket, Timeout::Send, Some(left))?;
         match rustix::net::connect(socket, address) {
-            // There may be time left if this process was paused.
+            // Try again, because the deadline may not have passed yet if this process was paused.
             Err(Errno::INTR | Errno::AGAIN) => {}
             settled => return settled,
         }
     }
 }
 
-/// Treats a socket that has connected to itself as refused: nothing else listens there.
+/// Returns the socket unless it has connected to itself. A self-connection is reported as a
+/// refusal, because it shows that nothing listens at the address.
 pub(super) fn not_itself(
     socket: OwnedFd,
     address: SocketAddr,
@@ -301,7 +315,7 @@ pub(super) fn not_itself(
     }
 }
 
-/// The outcome of a check that could not connect.
+/// Converts a failed connect into the outcome of the check.
 pub(super) fn outcome_of(fault: Fault, timeout: Duration) -> Outcome {
     match fault {
         Fault::NoPort(Some(source)) => Outcome::NotRun(NotRun::NoPort(source)),

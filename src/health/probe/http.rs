@@ -1,4 +1,5 @@
-//! HTTP checks. The library ureq sends the request, over a connection that is already open.
+//! HTTP health checks. The ureq library sends the request over a connection that the check has
+//! already opened.
 
 use std::io::{self, ErrorKind, Read};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,15 +18,15 @@ use ureq::{Agent, Error, RequestBuilder, Timeout};
 use crate::config::{HealthCheck, HttpCheck, HttpMethod, HttpStatuses, TargetAddr, quoted_bytes};
 
 use super::connection::Connection;
-use super::tls::{TlsSession, TlsTrouble};
+use super::tls::{TlsErrorExplainer, TlsSession};
 use super::{
     Deadline, Failure, MAX_BODY_BYTES, MAX_HEADER_BYTES, NotRun, Outcome, outcome_of_errno,
 };
 
-/// The most headers in a response. ureq has the same limit.
+/// The maximum number of headers in a response. ureq has the same limit.
 const MAX_HEADERS: usize = 128;
 
-/// One HTTP check of one target.
+/// An HTTP health check, prepared for one target.
 #[derive(Debug)]
 pub(super) struct HttpProbe {
     config: Config,
@@ -35,10 +36,11 @@ pub(super) struct HttpProbe {
 }
 
 impl HttpProbe {
-    /// A check with `host` in the `Host` header.
+    /// Prepares an HTTP check. `host` is sent as the `Host` header, unless the check sets that
+    /// header itself.
     pub fn new(check: &HttpCheck, host: &str, timeout: Duration) -> HttpProbe {
-        // No timeout: ureq would count pauses of this process. The transport has a deadline
-        // instead.
+        // Set no timeout in ureq, because its timeout would include pauses of this process.
+        // `HttpTransport` enforces a deadline instead.
         let config = Agent::config_builder()
             .http_status_as_error(false)
             .max_redirects(0)
@@ -51,22 +53,24 @@ impl HttpProbe {
             .build();
         let mut check = check.clone();
         set_default(&mut check, "Host", host);
-        // Each check opens a new connection, as this is part of what is checked.
+        // Ask the server to close the connection. Each run opens a new connection, because
+        // connecting is part of the check.
         set_default(&mut check, "Connection", "close");
         HttpProbe {
             config,
-            // The URL's host is not used: the connection exists, and the `Host` header is set.
+            // The URL's host is only a placeholder: the connection is already open, and the `Host`
+            // header is set explicitly.
             url: format!("http://localhost/{}", &check.target[1..]),
             check,
             timeout,
         }
     }
 
-    /// Runs the check over a connection. `header` is sent in front of the request, in one piece
-    /// with it, or in front of the TLS handshake.
+    /// Runs the HTTP check over an open connection. `header` is the PROXY protocol header. It is
+    /// sent in the same write as the request, or before the TLS handshake.
     ///
-    /// The check passes if the response, or an interim response (1xx) before it, has the expected
-    /// status.
+    /// The check passes if the response has an expected status and body, or if an interim response
+    /// (1xx) has an expected status.
     pub fn run(
         &self,
         (connection, tls): (Connection, Option<TlsSession>),
@@ -85,7 +89,7 @@ impl HttpProbe {
                 self.config.output_buffer_size(),
             ),
             header,
-            asks_whole_server: self.check.target == "*",
+            needs_options_asterisk: self.check.target == "*",
             received_bytes: 0,
             is_reset: false,
             interim_responses: (expected.lowest() < 200).then(|| InterimResponses {
@@ -101,11 +105,11 @@ impl HttpProbe {
         }
     }
 
-    fn wrong_status(&self, found: u16, trouble: Option<&TlsTrouble>) -> Failure {
+    fn wrong_status(&self, found: u16, trouble: Option<&TlsErrorExplainer>) -> Failure {
         let (statuses, expected) = (self.check.expected_statuses(), self.check.status);
-        // That is how web servers refuse a client without a good certificate.
+        // Web servers use these statuses to refuse a client that has no acceptable certificate.
         let is_refusal = matches!(found, 400 | 401 | 403 | 495 | 496);
-        let hint = trouble.and_then(TlsTrouble::certificate_hint);
+        let hint = trouble.and_then(TlsErrorExplainer::certificate_hint);
         match hint.filter(|_| is_refusal) {
             Some(hint) => Failure::Answer(format!("answered {found}, expected {statuses}; {hint}")),
             None if statuses == expected.into() => Failure::Status { found, expected },
@@ -130,7 +134,9 @@ impl HttpProbe {
         }
     }
 
-    /// Error pages repeat the request, whose query may have a token. They often escape the `&` between its parts.
+    /// Returns `body` with each parameter of the request's query replaced by asterisks. Error pages
+    /// often repeat the request, and its query may contain a secret token. The parameters are
+    /// masked separately, because such pages often escape the `&` between them.
     fn without_query(&self, body: &[u8]) -> Vec<u8> {
         let query = self.check.target.split_once('?').unwrap_or_default().1;
         let mut shown = body.to_vec();
@@ -144,9 +150,11 @@ impl HttpProbe {
         shown
     }
 
-    /// Sends the request. Returns the status of the response, and as much of its body as has come.
+    /// Sends the request. Returns the response's status, and as much of its body as arrived in
+    /// time.
     fn request(&self, transport: HttpTransport) -> Result<(u16, Vec<u8>), Error> {
-        // One agent for each run, as it owns the connection and closes it at the end.
+        // Create a new agent for each run, because the agent owns the connection and closes it when
+        // dropped.
         let connector = OneConnection(Mutex::new(Some(transport)));
         let agent = Agent::with_parts(self.config.clone(), connector, NoResolver);
         let (url, body) = (&self.url, self.check.body.as_deref());
@@ -161,7 +169,8 @@ impl HttpProbe {
             (HttpMethod::Post, None) => self.with_headers(agent.post(url)).send_empty(),
             (HttpMethod::Post, Some(body)) => self.with_headers(agent.post(url)).send(body),
         }?;
-        // The body is read even if nothing is expected of it, so that the server sees no error.
+        // Read the body even if the check does not examine it, so that the server does not see a
+        // reset connection.
         let mut body = Vec::new();
         let reader = response.body_mut().as_reader();
         let _ = reader.take(MAX_BODY_BYTES as u64).read_to_end(&mut body);
@@ -175,8 +184,8 @@ impl HttpProbe {
         request
     }
 
-    /// The outcome of a check that ended with an error.
-    fn outcome_of(&self, error: Error, trouble: Option<&TlsTrouble>) -> Outcome {
+    /// Converts an error from ureq into the outcome of the check.
+    fn outcome_of(&self, error: Error, trouble: Option<&TlsErrorExplainer>) -> Outcome {
         Outcome::Failed(match error {
             Error::Timeout(_) => Failure::NoAnswer(self.timeout),
             Error::LargeResponseHeader(..) => Failure::LargeHeaders,
@@ -196,7 +205,7 @@ impl HttpProbe {
     }
 }
 
-/// Adds a header unless the configuration sets it.
+/// Adds a header to the check's request, unless the configuration already sets that header.
 fn set_default(check: &mut HttpCheck, name: &str, value: &str) {
     let is_same = |given: &String| given.eq_ignore_ascii_case(name);
     if !check.headers.keys().any(is_same) {
@@ -204,7 +213,8 @@ fn set_default(check: &mut HttpCheck, name: &str, value: &str) {
     }
 }
 
-/// Returns no address, as the connection is open already. (ureq's own resolver starts threads.)
+/// A resolver for ureq that returns no addresses, because the connection is already open. It
+/// replaces ureq's own resolver, which starts threads.
 #[derive(Debug)]
 struct NoResolver;
 
@@ -214,7 +224,7 @@ impl Resolver for NoResolver {
     }
 }
 
-/// Gives the agent its only connection.
+/// A connector that hands ureq the check's already open connection, once.
 #[derive(Debug)]
 struct OneConnection(Mutex<Option<HttpTransport>>);
 
@@ -231,21 +241,25 @@ impl Connector<()> for OneConnection {
     }
 }
 
-/// Carries one request and its response.
+/// The transport over which ureq sends one request and reads its response. It adds the PROXY
+/// protocol header, TLS and the deadline.
 #[derive(Debug)]
 struct HttpTransport {
     connection: Connection,
     tls: Option<TlsSession>,
     deadline: Deadline,
     buffers: LazyBuffers,
-    /// The PROXY protocol header, until it is sent together with the first bytes of the request.
+    /// The PROXY protocol header. It is sent with the first bytes of the request, and is empty
+    /// afterwards.
     header: Vec<u8>,
-    /// The request line is still to become `OPTIONS *`, which ureq cannot write.
-    asks_whole_server: bool,
+    /// Whether the request line must still be rewritten from `OPTIONS /` to `OPTIONS *`, which ureq
+    /// cannot produce.
+    needs_options_asterisk: bool,
     received_bytes: usize,
-    /// The target reset the connection while the request was sent.
+    /// Whether the target reset the connection while the request was being sent.
     is_reset: bool,
-    /// Present while an interim response may still have the expected status.
+    /// Searches the interim responses (1xx) for an expected status. It is `None` if the check
+    /// expects no such status, or once the final response has arrived.
     interim_responses: Option<InterimResponses>,
 }
 
@@ -256,7 +270,7 @@ impl Transport for HttpTransport {
 
     fn transmit_output(&mut self, amount: usize, timeout: NextTimeout) -> Result<(), Error> {
         let output = &mut self.buffers.output()[..amount];
-        if output.starts_with(b"OPTIONS / ") && std::mem::take(&mut self.asks_whole_server) {
+        if output.starts_with(b"OPTIONS / ") && std::mem::take(&mut self.needs_options_asterisk) {
             output["OPTIONS ".len()] = b'*';
         }
         let output = &*output;
@@ -268,8 +282,8 @@ impl Transport for HttpTransport {
             None => send_plain(&[&header, output].concat()),
         };
         match sent {
-            // A server may answer and close before it has read the whole request. The answer
-            // counts.
+            // Go on to read the response after a reset, because a server may answer and close
+            // before it has read the whole request.
             Err(error)
                 if matches!(
                     error.kind(),
@@ -284,13 +298,13 @@ impl Transport for HttpTransport {
     }
 
     fn await_input(&mut self, timeout: NextTimeout) -> Result<bool, Error> {
-        // ureq itself skips any number of interim responses.
+        // Limit the total bytes received, because ureq would skip any number of interim responses.
         const MAX_BYTES: usize = MAX_HEADER_BYTES + MAX_BODY_BYTES;
         if self.received_bytes >= MAX_BYTES {
             return Err(Error::LargeResponseHeader(self.received_bytes, MAX_BYTES));
         }
-        // The request has `Expect: 100-continue`. If no answer comes, ureq sends the body after
-        // this wait.
+        // If the request has `Expect: 100-continue`, wait only part of the time for the 100
+        // response. If none arrives, ureq then sends the body anyway.
         let awaits_100 = timeout.reason == Timeout::Await100;
         let deadline = match awaits_100 {
             true => self.deadline.halfway(),
@@ -306,7 +320,8 @@ impl Transport for HttpTransport {
         };
         match received.map_err(|error| ureq_error(error, &timeout))? {
             0 if self.is_reset => Err(Error::Io(Errno::CONNRESET.into())),
-            // Otherwise ureq would call this again and again.
+            // Report the end of the stream as an error, because ureq would otherwise keep calling
+            // this method while it waits for the 100 response.
             0 if awaits_100 => Err(Error::Io(ErrorKind::UnexpectedEof.into())),
             0 => Ok(false),
             count => {
@@ -320,7 +335,7 @@ impl Transport for HttpTransport {
         }
     }
 
-    /// The connection is never reused.
+    /// Always returns `false`, so that ureq never reuses the connection.
     fn is_open(&mut self) -> bool {
         false
     }
@@ -329,13 +344,14 @@ impl Transport for HttpTransport {
 impl Drop for HttpTransport {
     fn drop(&mut self) {
         if let Some(tls) = &mut self.tls {
-            // The answer has decided already.
+            // Ignore a failure while closing, because the response has already decided the check's
+            // outcome.
             let _ = tls.close(&self.connection, self.deadline);
         }
     }
 }
 
-/// The error that ureq expects from a transport.
+/// Converts an I/O error into the error that ureq expects from a transport.
 fn ureq_error(error: io::Error, timeout: &NextTimeout) -> Error {
     match error.kind() {
         ErrorKind::TimedOut => Error::Timeout(timeout.reason),
@@ -351,8 +367,8 @@ struct InterimResponses {
 }
 
 impl InterimResponses {
-    /// Reads the responses that ureq has not consumed yet. Returns whether more interim responses
-    /// may follow: not after the final one.
+    /// Scans the input that ureq has not consumed yet, and sets `found` if an interim response has
+    /// an expected status. Returns whether more interim responses may follow.
     fn read(&self, mut input: &[u8]) -> bool {
         let mut headers = [httparse::EMPTY_HEADER; MAX_HEADERS];
         loop {
@@ -360,7 +376,7 @@ impl InterimResponses {
             let length = match response.parse(input) {
                 Ok(httparse::Status::Complete(length)) => length,
                 Ok(httparse::Status::Partial) => return true,
-                // ureq will report the same error.
+                // Stop scanning. ureq will run into the same parse error and report it.
                 Err(_) => return false,
             };
             let status = response.code.unwrap_or_default();
@@ -375,8 +391,9 @@ impl InterimResponses {
     }
 }
 
-/// The `Host` header: the check's own, or else `tls_name` or the target as configured, without the
-/// default port.
+/// Returns the value of a check's `Host` header. A `Host` header that the check sets is used
+/// unchanged. Otherwise the value is `tls_name` or the configured target, followed by the port
+/// unless that is the default port.
 pub(super) fn host(check: &HealthCheck, target: &TargetAddr) -> String {
     let mut headers = check.http.iter().flat_map(|http| &http.headers);
     if let Some((_, given)) = headers.find(|(name, _)| name.eq_ignore_ascii_case("Host")) {

@@ -1,15 +1,15 @@
-//! One check of one target, in the calling thread.
+//! Runs one health check against one target, in the calling thread.
 
-mod children; // the processes of programs
-mod command; // run a program
-mod connection; // connect, send, receive, each until a deadline
-mod http; // send a request and judge the answer
-mod steps; // send and expect
+mod children; // tracks and reaps the child processes of checks
+mod command; // checks that run a program
+mod connection; // connects, sends and receives, each with a deadline
+mod http; // checks that send an HTTP request and examine the response
+mod steps; // checks with `send` and `expect` steps
 #[cfg(test)]
 mod tests;
-mod tls; // TLS below HTTP and steps
-mod tls_errors; // why TLS has failed, in plain words
-mod udp; // what a check and UDP sessions learn from each other
+mod tls; // TLS for HTTP checks and for checks with steps
+mod tls_errors; // explains TLS errors in plain words
+mod udp; // ICMP errors and silent hosts, for groups with UDP sessions
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::AtomicUsize;
@@ -35,53 +35,56 @@ use steps::Exchange;
 use tls::TlsClient;
 use udp::{HostProbe, LastRuns};
 
-/// The most bytes of headers in a response.
+/// The maximum total size of the headers of an HTTP response.
 pub const MAX_HEADER_BYTES: usize = 64 * 1024;
-/// The most bytes that are read of a response's body.
+/// The maximum number of bytes that a check reads of an HTTP response's body.
 pub const MAX_BODY_BYTES: usize = 64 * 1024;
-/// The most bytes in which one step looks for its answer.
+/// The maximum number of bytes that one `expect` step searches for its pattern.
 pub const MAX_ANSWER_BYTES: usize = 64 * 1024;
 
-/// The check of one target, to be run again and again. Each run opens a connection of its own.
+/// A health check prepared for one target, which can be run repeatedly. Each run opens a new
+/// connection.
 #[derive(Debug)]
 pub struct Probe {
     /// The PROXY protocol header that each connection starts with.
     pub send_proxy: Option<ProxyHeader>,
-    /// Over UDP, each datagram starts with it.
+    /// Whether a UDP check puts the PROXY protocol header before every datagram, not only the
+    /// first.
     pub repeats_header: bool,
     timeout: Duration,
     fall: u32,
-    /// The protocol of its connections.
+    /// Whether the check uses TCP or UDP.
     pub protocol: Protocol,
     method: Method,
     tls: Option<TlsClient>,
-    /// Counts the runs, so that they use the source addresses in turn.
+    /// Counts the check's connects, so that they rotate through the source addresses.
     runs: AtomicUsize,
     last: Mutex<LastRuns>,
 }
 
-/// How the check of one address ended.
-struct Finding {
+/// The result of checking one address of a target.
+struct AddressResult {
     outcome: Outcome,
-    /// [`Reply::Gone`] may only mean that the check has had no sign of the host.
+    /// The kind of response that the server gave. At this stage, [`Reply::Gone`] may mean only that
+    /// the check got no response; a separate connect to the host has yet to confirm it.
     reply: Reply,
 }
 
 #[derive(Debug)]
 enum Method {
-    /// Passes if the target accepts the connection.
+    /// The check passes if the target accepts the connection.
     Connect,
     Steps(Vec<Step>),
     Http(Box<HttpProbe>),
     Command(CommandProbe),
 }
 
-/// How a check ended.
+/// The result of one run of a health check.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Outcome {
-    /// The target works.
+    /// The target passed the check.
     Passed,
-    /// The target does not work.
+    /// The target failed the check, for this reason.
     Failed(Failure),
     /// This host could not run the check; the target may be fine.
     NotRun(NotRun),
@@ -93,67 +96,67 @@ pub enum Failure {
     /// The target's host name has no address.
     #[error("the name does not resolve")]
     Unresolved,
-    /// Nothing listens there.
+    /// The target refused the connection, because nothing listens on its port.
     #[error("connection refused")]
     Refused,
-    /// The connection was not established in time.
+    /// The connection was not established within this timeout.
     #[error("no connection within {} s", to_the_millisecond(.0))]
     NoConnection(Duration),
-    /// The target cannot be reached.
+    /// Connecting failed with this error, for example because the host is unreachable.
     #[error("cannot connect: {0}")]
     Connect(Errno),
-    /// The response's status did not arrive in time.
+    /// The target sent no complete answer within this timeout.
     #[error("no answer within {} s", to_the_millisecond(.0))]
     NoAnswer(Duration),
-    /// The connection was closed before the status arrived.
+    /// The target closed the connection before it had answered.
     #[error("closed the connection without an answer")]
     Closed,
-    /// The connection was reset before the status arrived.
+    /// The target reset the connection before it had answered.
     #[error("reset the connection")]
     Reset,
-    /// The status is not the expected one.
+    /// The HTTP response has a different status than the check expects.
     #[error("answered {found}, expected {expected}")]
     Status {
-        /// In the response.
+        /// The status of the response.
         found: u16,
-        /// By the check's definition.
+        /// The status that the check expects.
         expected: u16,
     },
-    /// The answer is not the expected one in another way.
+    /// The HTTP response has an unexpected status or body, as the text explains.
     #[error("{0}")]
     Answer(String),
-    /// The program of `command` has failed.
+    /// The program of a `command` check has failed, as the text explains.
     #[error("{0}")]
     Command(String),
-    /// The headers exceed [`MAX_HEADER_BYTES`].
+    /// The headers of the HTTP response exceed [`MAX_HEADER_BYTES`].
     #[error("headers larger than {} KiB", MAX_HEADER_BYTES / 1024)]
     LargeHeaders,
-    /// The response is not HTTP.
+    /// The response is not valid HTTP.
     #[error("the answer is not HTTP: {0}")]
     NotHttp(String),
-    /// Another error on the connection before the status arrived.
+    /// The connection failed with this error before the target had answered.
     #[error("lost the connection: {0}")]
     Lost(Errno),
-    /// The TLS handshake failed, or a record is bad.
+    /// The TLS handshake failed, or a TLS record was invalid.
     #[error("TLS: {0}")]
     Tls(String),
-    /// A step has read [`MAX_ANSWER_BYTES`].
+    /// An `expect` step has read [`MAX_ANSWER_BYTES`] without finding its pattern.
     #[error("no match within {} KiB", MAX_ANSWER_BYTES / 1024)]
     LargeAnswer,
     /// One of the check's `steps` failed.
     #[error("step {number} ({step}): {problem}")]
     Step {
-        /// From 1.
+        /// The position of the failed step, counted from 1.
         number: usize,
-        /// The step, as the log may show it.
+        /// A description of the step that is safe to log: it omits the bytes of a `send`.
         step: String,
-        /// What happened instead.
+        /// What went wrong in the step, including any unexpected bytes that were received.
         problem: String,
     },
 }
 
 impl Failure {
-    /// Whether the target's host has not answered at all, as after a loss of power.
+    /// Returns whether the target's host did not respond at all, as after a power loss.
     pub(super) fn is_unreachable(&self) -> bool {
         matches!(
             self,
@@ -161,15 +164,16 @@ impl Failure {
         )
     }
 
-    /// Whether an ICMP error caused it, if it is the failure of a UDP check.
+    /// Returns whether an ICMP error caused the failure. The result is meaningful only for a UDP
+    /// check.
     fn is_icmp_error(&self) -> bool {
         matches!(self, Failure::Refused | Failure::Connect(_))
     }
 
-    /// Whether the failure counts even if this process was paused during the check. A closed port
-    /// is closed. Other failures may be due to the pause: servers give up on clients that stop
-    /// halfway.
-    fn counts_after_pause(&self) -> bool {
+    /// Returns whether the failure is valid even if this process was paused during the check. Only
+    /// a refused connection is. Other failures may be caused by the pause, because servers give up
+    /// on clients that stall.
+    fn is_valid_after_pause(&self) -> bool {
         matches!(self, Failure::Refused)
     }
 }
@@ -177,11 +181,11 @@ impl Failure {
 /// Why this host could not run a check.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub enum NotRun {
-    /// No descriptor, port or memory.
+    /// This host has run out of file descriptors, local ports or memory.
     #[error("{0}")]
     Local(Errno),
-    /// All ports of this address of `bind_source` are in use, and so were those of the others a
-    /// moment ago.
+    /// All local ports of this `bind_source` address are in use. The other `bind_source` addresses
+    /// had no free port a moment ago either.
     #[error("bind_source: no port of {0} is left for connections to the target")]
     NoPort(IpAddr),
     /// This address of `bind_source` is not assigned to this host.
@@ -190,28 +194,31 @@ pub enum NotRun {
     /// The target cannot be reached from this address of `bind_source`.
     #[error("bind_source: cannot connect from {0}: {1}")]
     Source(IpAddr, Errno),
-    /// The request is invalid.
+    /// The HTTP request or the TLS session cannot be created from the check's settings.
     #[error("cannot create the request: {0}")]
     Request(String),
-    /// The program of `command` cannot be started.
+    /// The program of a `command` check cannot be started.
     #[error("cannot run the program: {0}")]
     Command(String),
     /// The target's only addresses are listeners of this process.
     #[error("the target is a listener of this load balancer itself")]
     OwnListener,
-    /// There was no address, or no time to try one.
+    /// The target had no address, or the timeout left no time to try an address.
     #[error("no address could be tried")]
     NoAddress,
-    /// A check that expects nothing can fail only by an ICMP error.
+    /// A UDP check that expects no answer can fail only by an ICMP error, and the host's ICMP rate
+    /// limit may currently suppress that error.
     #[error("the host has just sent an ICMP error, and may not send another one yet")]
     IcmpLimit,
-    /// This process was paused for so long, and the failure may be due to that.
+    /// The check failed, but this process was paused for the given time meanwhile, which may have
+    /// caused the failure.
     #[error("this process did not run for {} s meanwhile", to_the_millisecond(.0))]
     Paused(Duration),
 }
 
 impl NotRun {
-    /// Whether another address of the target may still be reached.
+    /// Returns whether the problem affects only one address of the target, so that another address
+    /// is worth trying.
     fn concerns_one_address(&self) -> bool {
         match self {
             NotRun::Local(errno) => *errno == Errno::ADDRNOTAVAIL,
@@ -226,26 +233,26 @@ impl NotRun {
     }
 }
 
-/// The outcome of a check that could not send or receive.
+/// Converts an error from sending or receiving into the outcome of the check.
 fn outcome_of_errno(errno: Errno, timeout: Duration) -> Outcome {
     Outcome::Failed(match errno {
         Errno::NOBUFS | Errno::NOMEM => return Outcome::NotRun(NotRun::Local(errno)),
         Errno::TIMEDOUT => Failure::NoAnswer(timeout),
         Errno::CONNRESET | Errno::PIPE => Failure::Reset,
-        // Over UDP: ICMP "port unreachable".
+        // On a UDP socket, this error reports an ICMP "port unreachable" message.
         Errno::CONNREFUSED => Failure::Refused,
         errno => Failure::Lost(errno),
     })
 }
 
-/// In seconds.
+/// Returns the duration in seconds, rounded to the nearest millisecond.
 fn to_the_millisecond(duration: &Duration) -> f64 {
     (duration.as_secs_f64() * 1_000.0).round() / 1_000.0
 }
 
 impl Probe {
-    /// The check of a target. The `Host` header names the target as configured, with the check's
-    /// own port if it has one.
+    /// Prepares `check` for one target. By default, the `Host` header of an HTTP check names the
+    /// target as configured, with the check's own `port` if it has one.
     pub fn new(check: &HealthCheck, target: &TargetAddr, send_proxy: Option<ProxyHeader>) -> Probe {
         let host = http::host(check, target);
         let method = match (&check.http, &check.command) {
@@ -274,9 +281,11 @@ impl Probe {
         }
     }
 
-    /// Checks the target, within the check's timeout. It tries the addresses in order and uses the
-    /// first that accepts the connection, as for clients. Each address gets an equal share of the
-    /// time left. `udp` is a UDP target of the group on the same host.
+    /// Runs the check once, within the check's timeout.
+    ///
+    /// Tries the `endpoints` in order, and uses the first that accepts the connection, as the proxy
+    /// does for clients. Each endpoint gets an equal share of the remaining time. `udp` is the
+    /// group's UDP target on the same host, if it has such a target.
     pub fn run_for(
         &self,
         endpoints: &[Endpoint],
@@ -285,20 +294,24 @@ impl Probe {
         clock: Clock,
     ) -> Outcome {
         let watch = Stopwatch::start(clock);
-        let ask_host = || {
+        let probe_host = || {
             let address = SocketAddr::new(ip_of(endpoints.first()?)?, udp?.configured.port()?);
             Some(HostProbe::start(address, sources, clock))
         };
-        // If the host will probably be asked, that happens beside the check and takes no more time.
+        // If the last run got no response, start a TCP connect now to test whether the host is
+        // alive. The test will probably be needed again, and running it alongside the check saves
+        // time.
         let was_silent = self.last_runs().was_silent;
-        let asked = was_silent.then(ask_host).flatten();
-        let Finding { outcome, mut reply } = self.try_addresses(endpoints, udp, sources, clock);
-        // An error about a UDP port says enough, and the question would take the host's next one.
+        let asked = was_silent.then(probe_host).flatten();
+        let AddressResult { outcome, mut reply } =
+            self.try_addresses(endpoints, udp, sources, clock);
+        // Skip the test of the host if a UDP check got an ICMP error. The error is conclusive, and
+        // the test would use up the host's next rate-limited ICMP error.
         let is_error = matches!(&outcome, Outcome::Failed(why) if why.is_icmp_error());
         let is_silent = reply == Reply::Gone && !(is_error && self.protocol == Protocol::Udp);
         if is_silent
             && !asked
-                .or_else(ask_host)
+                .or_else(probe_host)
                 .is_some_and(HostProbe::finds_host_gone)
         {
             reply = Reply::Missing;
@@ -308,7 +321,7 @@ impl Probe {
             (last.reply, last.was_silent) = (reply, is_silent);
         }
         match (outcome, watch.paused()) {
-            (Outcome::Failed(why), paused) if !paused.is_zero() && !why.counts_after_pause() => {
+            (Outcome::Failed(why), paused) if !paused.is_zero() && !why.is_valid_after_pause() => {
                 Outcome::NotRun(NotRun::Paused(paused))
             }
             (outcome, _) => outcome,
@@ -320,7 +333,8 @@ impl Probe {
         self.run_for(endpoints, None, sources, clock)
     }
 
-    /// What the last run has got from the server, if it has failed.
+    /// Returns the kind of response that the last run got from the server. The result is meaningful
+    /// only if that run failed.
     pub fn last_reply(&self) -> Reply {
         self.last_runs().reply
     }
@@ -335,7 +349,7 @@ impl Probe {
         udp: Option<&TargetState>,
         sources: &SourceAddresses,
         clock: Clock,
-    ) -> Finding {
+    ) -> AddressResult {
         let deadline = Deadline::after(clock, self.timeout);
         let (mut failed, mut silent) = (None, Vec::new());
         let mut not_run = NotRun::NoAddress;
@@ -369,7 +383,7 @@ impl Probe {
                     } else {
                         Reply::Negative
                     };
-                    (Finding { outcome, reply }, true)
+                    (AddressResult { outcome, reply }, true)
                 }
                 (Err(Outcome::NotRun(why)), ..) if why.concerns_one_address() => {
                     not_run = why;
@@ -379,7 +393,8 @@ impl Probe {
                 (Err(outcome), ..) => (outcome.into(), false),
             };
             if is_accepted {
-                // A TCP client finds a silent address by itself, but a UDP session cannot.
+                // Steer UDP sessions away from the addresses that did not respond. A TCP client
+                // would detect such an address by itself, but a UDP session cannot.
                 if let Some(udp) = udp.filter(|_| finding.outcome == Outcome::Passed) {
                     udp.avoid(&silent);
                 }
@@ -388,29 +403,35 @@ impl Probe {
             silent.extend(ip_of(endpoint).filter(|_| finding.reply == Reply::Gone));
             failed = Some(finding);
         }
-        // If one address refused the connection, it does not matter that another was out of reach.
+        // Report a failure if any address failed, even if this host could not try some other
+        // address.
         failed.unwrap_or(Outcome::NotRun(not_run).into())
     }
 
-    /// Also returns whether the address has accepted the check, as a server accepts a connection.
+    /// Runs a UDP check against one address. The returned `bool` is true if this result is final,
+    /// and false if the target's next address should be tried.
     fn check_udp(
         &self,
         (connection, address): (&Connection, SocketAddr),
         steps: &[Step],
         udp: Option<&TargetState>,
         (clock, timeout): (Clock, Duration),
-    ) -> (Finding, bool) {
+    ) -> (AddressResult, bool) {
         let started = clock.now();
         let expects = steps.iter().any(|step| matches!(step, Step::Expect(_)));
-        if !expects && self.last_runs().spares_router(address, self.fall, started) {
+        if !expects
+            && self
+                .last_runs()
+                .awaits_icmp_rate_limit(address, self.fall, started)
+        {
             return (Outcome::NotRun(NotRun::IcmpLimit).into(), false);
         }
         let outcome = self.run_steps(connection, steps, Deadline::after(clock, timeout));
         let sessions = udp.filter(|it| it.configured.port() == Some(address.port()));
-        let mut finding: Finding = match outcome {
+        let mut finding: AddressResult = match outcome {
             Outcome::Passed | Outcome::Failed(_) if connection.has_received() => {
                 let reply = Reply::Negative;
-                return (Finding { outcome, reply }, true);
+                return (AddressResult { outcome, reply }, true);
             }
             Outcome::NotRun(_) => return (outcome.into(), true),
             Outcome::Passed => {
@@ -423,7 +444,7 @@ impl Probe {
                 self.last_runs().note_error(address, why, clock.now());
                 outcome.into()
             }
-            Outcome::Failed(_) => Finding {
+            Outcome::Failed(_) => AddressResult {
                 outcome,
                 reply: Reply::Gone,
             },
@@ -435,7 +456,7 @@ impl Probe {
         (finding, is_accepted)
     }
 
-    /// Checks the target over a connection.
+    /// Runs the check over an established connection.
     fn check_over(&self, connection: Connection, deadline: Deadline) -> Outcome {
         match &self.method {
             Method::Connect if self.send_proxy.is_none() => {
@@ -443,8 +464,9 @@ impl Probe {
                 Outcome::Passed
             }
             Method::Connect | Method::Command(_) => {
-                // A server that expects a header would log an error without it. So few bytes always
-                // fit into a new socket's buffer.
+                // Send the PROXY protocol header, because a server that expects it would otherwise
+                // log an error. The result is ignored: so few bytes always fit into a new socket's
+                // buffer.
                 let _ = connection.send(&self.header(&connection), deadline);
                 Outcome::Passed
             }
@@ -468,7 +490,7 @@ impl Probe {
         result.err().unwrap_or(Outcome::Passed)
     }
 
-    /// The PROXY protocol header, or nothing.
+    /// Returns the PROXY protocol header to send, which is empty if the check sends none.
     fn header(&self, connection: &Connection) -> Vec<u8> {
         match self.send_proxy {
             None => Vec::new(),
@@ -478,13 +500,13 @@ impl Probe {
     }
 }
 
-impl From<Outcome> for Finding {
-    fn from(outcome: Outcome) -> Finding {
+impl From<Outcome> for AddressResult {
+    fn from(outcome: Outcome) -> AddressResult {
         let reply = match &outcome {
             Outcome::Failed(why) if why.is_unreachable() => Reply::Gone,
             _ => Reply::Negative,
         };
-        Finding { outcome, reply }
+        AddressResult { outcome, reply }
     }
 }
 

@@ -11,15 +11,15 @@ use super::connection::Connection;
 use super::tls::TlsSession;
 use super::{Deadline, Failure, MAX_ANSWER_BYTES, Outcome, outcome_of_errno};
 
-/// One run of the steps of a check.
+/// The state of one run of a check's `send` and `expect` steps.
 pub(super) struct Exchange<'a> {
     connection: &'a Connection,
     tls: Option<TlsSession>,
     deadline: Deadline,
     timeout: Duration,
-    /// The bytes after the last match; over UDP, those of one datagram.
+    /// The bytes received after the last match. Over UDP, they all come from the latest datagram.
     unmatched: Vec<u8>,
-    /// Has room for any datagram.
+    /// The buffer for receiving, which is large enough for any datagram.
     buffer: Vec<u8>,
 }
 
@@ -39,11 +39,11 @@ impl<'a> Exchange<'a> {
         }
     }
 
-    /// Runs the steps. The PROXY protocol `header` comes first, in one piece with a first `send`.
-    /// With `repeats_header`, it comes before every datagram.
+    /// Runs the steps. The PROXY protocol `header` is sent first, together with the first step if
+    /// that is a `send`. With `repeats_header`, the header precedes every UDP datagram.
     ///
     /// # Errors
-    /// The outcome of a check that has not passed.
+    /// If the check does not pass, returns its outcome.
     pub fn run(
         mut self,
         steps: &[Step],
@@ -68,7 +68,7 @@ impl<'a> Exchange<'a> {
             let begun = sent.and_then(|()| tls.send(self.connection, first, self.deadline));
             begun.map_err(|error| self.outcome_of_tls(&error))?;
         } else {
-            // For a UDP check without steps, this is an empty datagram.
+            // For a UDP check without steps or a header, this sends an empty datagram.
             self.send(&[header, first].concat())?;
         }
         for (at, step) in steps.iter().enumerate().skip(done) {
@@ -86,7 +86,8 @@ impl<'a> Exchange<'a> {
         Ok(())
     }
 
-    /// If no answer is expected, only an ICMP error can show that something is wrong.
+    /// Waits briefly for an ICMP error, which is the only way for a UDP check that expects no
+    /// answer to fail. Also fails if the datagram has not left this host by the deadline.
     fn await_icmp_error(&mut self) -> Result<(), Outcome> {
         for deadline in [self.deadline.halfway(), self.deadline] {
             match self.connection.receive(&mut self.buffer, deadline) {
@@ -95,7 +96,8 @@ impl<'a> Exchange<'a> {
                 Err(errno) => return Err(self.outcome_of(errno)),
             }
         }
-        // ARP takes 3 s to give up.
+        // The datagram is still waiting for ARP. Report the host as unreachable now, because ARP
+        // takes 3 s to give up.
         Err(self.outcome_of(Errno::HOSTUNREACH))
     }
 
@@ -135,7 +137,7 @@ impl<'a> Exchange<'a> {
         sent.map_err(|errno| self.outcome_of(errno))
     }
 
-    /// Reads at most so many bytes into the buffer.
+    /// Reads at most `most` bytes into `self.buffer`, and returns their number.
     fn receive(&mut self, most: usize) -> Result<usize, Outcome> {
         let room = &mut self.buffer[..most];
         if let Some(tls) = &mut self.tls {
@@ -157,7 +159,8 @@ impl<'a> Exchange<'a> {
             if searched >= MAX_ANSWER_BYTES {
                 return Err(Outcome::Failed(Failure::LargeAnswer));
             }
-            // Bytes that have arrived count after the deadline, but only once: more may keep coming.
+            // Allow only one read after the deadline. It picks up data that has already arrived,
+            // but a server that keeps sending cannot prolong the check.
             if is_late {
                 return Err(Outcome::Failed(Failure::NoAnswer(self.timeout)));
             }
@@ -173,7 +176,8 @@ impl<'a> Exchange<'a> {
         }
     }
 
-    /// Adds the step to a failure, and the bytes that came instead of the expected ones.
+    /// Adds details to a failure: the step that failed, and the bytes that arrived instead of the
+    /// expected bytes. Other outcomes and ICMP errors are returned unchanged.
     fn at_step(&self, number: usize, step: &Step, outcome: Outcome) -> Outcome {
         let cause = match outcome {
             Outcome::Failed(cause) if !cause.is_icmp_error() => cause,
@@ -197,11 +201,13 @@ impl<'a> Exchange<'a> {
 
     fn close(&mut self, last: Option<&Step>) -> Result<(), Outcome> {
         if let Some(tls) = &mut self.tls {
-            // With TLS 1.3, a server refuses the client's certificate only after the handshake.
+            // Closing can still fail the check, because with TLS 1.3 a server rejects the client's
+            // certificate only after the handshake.
             let refusal = tls.close(self.connection, self.deadline);
             return refusal.map_or(Ok(()), |failure| Err(Outcome::Failed(failure)));
         }
-        // A last `send` is usually a goodbye. OpenLDAP complains if the stream ends while it handles one.
+        // Shut down sending only if the last step is an `expect`. A final `send` is usually a quit
+        // command, and OpenLDAP logs an error if the stream ends while it handles that command.
         if let Some(Step::Expect(_)) = last {
             self.connection.finish_sending();
         }

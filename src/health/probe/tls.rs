@@ -1,4 +1,4 @@
-//! TLS for checks, by the library rustls.
+//! TLS for health checks, using the rustls library.
 
 use std::io::{self, ErrorKind, Read, Write};
 use std::sync::Arc;
@@ -21,9 +21,10 @@ use crate::config::{Authorities, TlsCheck, tls_algorithms};
 use super::connection::Connection;
 use super::{Deadline, Failure, MAX_ANSWER_BYTES, NotRun, tls_errors};
 
-/// The most bytes that one check reads: certificates, headers and body, with their framing.
+/// The maximum number of bytes that one run of a TLS check reads, including certificates, HTTP
+/// headers, body and TLS framing.
 const MAX_RECEIVED_BYTES: usize = 512 * 1024;
-/// The TLS settings for one target.
+/// The TLS client settings of a health check for one target.
 #[derive(Debug)]
 pub(super) struct TlsClient {
     config: ClientConfig,
@@ -33,7 +34,8 @@ pub(super) struct TlsClient {
 }
 
 impl TlsClient {
-    /// `host` is the request's `Host` header. It gives the name unless the check sets one.
+    /// Builds the TLS settings for a check. The server name is the check's `tls_name`, or else
+    /// `host` (the `Host` header) without its port.
     pub fn new(check: &TlsCheck, host: &str) -> TlsClient {
         let provider = tls_algorithms();
         let authorities = || {
@@ -52,7 +54,8 @@ impl TlsClient {
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(verifier))
             .with_no_client_auth();
-        // A resumed session would not show that the certificate has expired or was replaced.
+        // Disable session resumption, because a resumed session would not reveal that the
+        // certificate has expired or been replaced.
         config.resumption = Resumption::disabled();
         TlsClient {
             config,
@@ -66,7 +69,7 @@ impl TlsClient {
         }
     }
 
-    /// A session whose handshake takes place when it first sends.
+    /// Creates the TLS state for one connection. The handshake takes place at the first `send`.
     pub fn session(&self) -> Result<TlsSession, NotRun> {
         let name = ServerName::try_from(self.name.clone()).map_err(|_| {
             NotRun::Request(format!(
@@ -85,7 +88,7 @@ impl TlsClient {
         Ok(TlsSession {
             client,
             received_bytes: 0,
-            trouble: TlsTrouble {
+            trouble: TlsErrorExplainer {
                 offer,
                 key_prefix: self.key_prefix,
             },
@@ -93,7 +96,7 @@ impl TlsClient {
     }
 }
 
-/// The name or address in `name:443` or `[::1]:443`.
+/// Returns the name or address part of a `Host` header such as `name:443` or `[::1]:443`.
 fn without_port(host: &str) -> &str {
     let (rest, end) = host
         .strip_prefix('[')
@@ -106,15 +109,15 @@ fn without_port(host: &str) -> &str {
 pub(super) struct TlsSession {
     client: ClientConnection,
     received_bytes: usize,
-    trouble: TlsTrouble,
+    trouble: TlsErrorExplainer,
 }
 
 impl TlsSession {
-    pub fn trouble(&self) -> TlsTrouble {
+    pub fn trouble(&self) -> TlsErrorExplainer {
         self.trouble.clone()
     }
 
-    /// As [`Connection::send`].
+    /// Encrypts and sends all bytes by the deadline. The first call performs the handshake.
     pub fn send(
         &mut self,
         connection: &Connection,
@@ -127,7 +130,8 @@ impl TlsSession {
         stream.flush()
     }
 
-    /// As [`Connection::receive`]. It sends nothing, so an answer is read even if sending has failed.
+    /// Receives and decrypts data into `buffer`, and returns its length, or 0 at the end of the
+    /// stream. It never sends, so the server's answer can be read even after sending has failed.
     pub fn receive(
         &mut self,
         connection: &Connection,
@@ -138,7 +142,8 @@ impl TlsSession {
         loop {
             match client.reader().read(buffer) {
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {}
-                // Many servers close without a close_notify.
+                // Treat this as a normal end of the stream, because many servers close without a
+                // TLS close_notify.
                 Err(error) if error.kind() == ErrorKind::UnexpectedEof => return Ok(0),
                 result => return result,
             }
@@ -147,8 +152,9 @@ impl TlsSession {
         }
     }
 
-    /// Sends close_notify and reads the server's, so that the server logs no error. Returns a failure if
-    /// the server refuses this client instead.
+    /// Sends a TLS close_notify and waits briefly for the server to close, so that the server logs
+    /// no error. Returns a failure if the server asked for a client certificate and now rejects
+    /// this client.
     pub fn close(&mut self, connection: &Connection, deadline: Deadline) -> Option<Failure> {
         let (client, mut socket) = self.over(connection, deadline);
         client.send_close_notify();
@@ -188,7 +194,8 @@ impl TlsSession {
     }
 }
 
-/// A connection as rustls uses it.
+/// Adapts a check's connection to the `Read` and `Write` traits that rustls needs, with a deadline
+/// and a limit on received bytes.
 struct Socket<'a> {
     connection: &'a Connection,
     deadline: Deadline,
@@ -218,7 +225,8 @@ impl Write for Socket<'_> {
     }
 }
 
-/// Gives the client's certificate to one handshake, and notes whether the server has asked for it.
+/// Supplies the client certificate for one handshake, and records whether the server has requested
+/// a certificate.
 #[derive(Debug)]
 struct CertificateOffer {
     certificate: Option<Arc<CertifiedKey>>,
@@ -236,15 +244,17 @@ impl ResolvesClientCert for CertificateOffer {
     }
 }
 
-/// Explains the errors of one session, also after its end.
+/// Turns the errors of one TLS session into readable check failures. It can be used after the
+/// session has been dropped.
 #[derive(Clone, Debug)]
-pub(super) struct TlsTrouble {
+pub(super) struct TlsErrorExplainer {
     offer: Arc<CertificateOffer>,
     key_prefix: &'static str,
 }
 
-impl TlsTrouble {
-    /// The likely cause of a refusal, if the server has asked for a certificate.
+impl TlsErrorExplainer {
+    /// Returns a hint that the client certificate may be why the server refused the check. Returns
+    /// `None` if the server has not requested a certificate.
     pub fn certificate_hint(&self) -> Option<&'static str> {
         let was_asked_for = self.offer.was_asked_for.load(Ordering::Relaxed);
         was_asked_for.then_some(match self.offer.certificate {
@@ -253,7 +263,7 @@ impl TlsTrouble {
         })
     }
 
-    /// The failure for an error of TLS itself; `None` for other errors.
+    /// Converts a TLS error into a check failure. Returns `None` if `error` is not a TLS error.
     pub fn failure_of(&self, error: &io::Error) -> Option<Failure> {
         let error = error.get_ref()?.downcast_ref()?;
         let sentence = tls_errors::explain(error, self.key_prefix, self.certificate_hint());
@@ -261,10 +271,12 @@ impl TlsTrouble {
     }
 }
 
-/// Verifies as rustls does, but also accepts a self-signed certificate that is in the CA file.
+/// Verifies a server's certificate as rustls does, but also accepts a certificate marked as an
+/// authority if that exact certificate is in the CA file.
 #[derive(Debug)]
 struct Verifier {
-    /// `None`: nothing is verified, so even certificates that rustls cannot read are accepted.
+    /// The trusted authorities. With `None`, nothing is verified, so even certificates that rustls
+    /// cannot parse are accepted.
     authorities: Option<Arc<Authorities>>,
     algorithms: WebPkiSupportedAlgorithms,
 }
@@ -290,7 +302,9 @@ impl ServerCertVerifier for Verifier {
             now,
             algorithms,
         ) {
-            // `openssl req -x509` marks a certificate as an authority. Its dates are verified by now.
+            // Accept a server certificate that is marked as an authority if the CA file contains
+            // it, because `openssl req -x509` marks self-signed certificates that way. Its dates
+            // have already been verified when this error occurs.
             Err(Error::InvalidCertificate(CertificateError::Other(other)))
                 if matches!(
                     other.0.downcast_ref(),
@@ -344,7 +358,8 @@ impl ServerCertVerifier for Verifier {
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         let mut schemes = self.algorithms.supported_schemes();
         if self.authorities.is_none() {
-            // ring cannot verify these, and need not.
+            // Also offer two schemes that ring cannot verify. That is harmless, because
+            // verification is off.
             schemes.extend([
                 SignatureScheme::ECDSA_NISTP521_SHA512,
                 SignatureScheme::ED448,

@@ -1,12 +1,15 @@
-//! Why TLS has failed, and what to do about it. rustls shows many errors as Rust's debug text.
+//! Explains TLS errors and their remedies in plain words. rustls itself displays many errors only
+//! as Rust debug text.
 
 use rustls::{AlertDescription, CertificateError, Error, PeerIncompatible};
 
-/// The most characters of an explanation, which may list the names in the server's certificate.
+/// The maximum length of an error explanation in characters. The limit is needed because an
+/// explanation may list all names in the server's certificate.
 const MAX_CHARS: usize = 300;
 
-/// `prefix` stands before the names of keys. `certificate_hint`: the server has asked for a client
-/// certificate.
+/// Returns a sentence that explains a TLS error to an operator. `prefix` is put before the names of
+/// configuration keys in the sentence. `certificate_hint` is given if the server has requested a
+/// client certificate.
 pub(super) fn explain(error: &Error, prefix: &str, certificate_hint: Option<&str>) -> String {
     use AlertDescription::{HandshakeFailure, InsufficientSecurity, ProtocolVersion};
     let sentence = match (error, certificate_hint) {
@@ -49,7 +52,8 @@ fn bad_certificate(problem: &CertificateError, prefix: &str) -> String {
             expected,
             presented,
         } if !presented.is_empty() => {
-            // Each is like `DnsName("a.example")` or `IpAddress(192.0.2.1)`.
+            // Extract the bare names, which rustls formats as `DnsName("a.example")` or
+            // `IpAddress(192.0.2.1)`.
             let names = presented.iter().map(|name| {
                 let inner = name.split_once('(').map_or(&**name, |(_, inner)| inner);
                 inner.trim_matches(['"', ')'])
@@ -93,7 +97,7 @@ fn bad_certificate(problem: &CertificateError, prefix: &str) -> String {
     format!("the certificate {what}; {way_out}, or set {prefix}tls_verify = false")
 }
 
-/// The name of an enum's variant as words: `BadSignature` is `bad signature`.
+/// Converts the name of an enum variant to lowercase words: `BadSignature` becomes `bad signature`.
 fn words(variant: &dyn std::fmt::Debug) -> String {
     let (mut words, mut is_in_word) = (String::new(), false);
     for c in format!("{variant:?}")

@@ -1,9 +1,11 @@
-//! What a check finds out for the UDP sessions of its group, and learns from them.
+//! Lets a health check and the UDP sessions of its group use each other's observations.
 //!
-//! - A server that never answers looks the same whether it works or has lost power. So when a check
-//!   gets no reply, the host is asked for one by TCP: even a reset proves that it is there.
-//! - A host sends about one ICMP error per second, and sessions may get them all. So their errors
-//!   count for the check too, and silence soon after an error proves nothing.
+//! - A UDP server that never answers looks the same whether it works or has lost power. So when a
+//!   check gets no response, it tries a TCP connect to the host: even a reset proves that the host
+//!   is alive.
+//! - A host sends about one ICMP error per second, and the sessions may receive all of these
+//!   errors. So the sessions' errors fail the check too, and a run without any response soon after
+//!   an error proves nothing.
 
 use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
@@ -19,28 +21,30 @@ use crate::net::bind_source::SourceAddresses;
 use crate::net::fault::Fault;
 use crate::util::clock::{Clock, Millis};
 
-/// How long a host may take to reply.
+/// How long to wait for a response to the TCP connect that tests whether a host is alive.
 const HOST_TIMEOUT: Duration = Duration::from_millis(300);
 
-/// A Linux router says "unreachable" only if it is asked less often than every other second.
+/// The minimum time between runs of a UDP check that keeps getting "unreachable" errors. A Linux
+/// router sends these errors only if the packets are more than two seconds apart.
 const ROUTER_GAP: Duration = Duration::from_secs(4);
 
-/// What a check remembers of its last runs.
+/// The facts that a check keeps from its last runs: the kind of response, and the last ICMP error.
 #[derive(Clone, Debug, Default)]
 pub(super) struct LastRuns {
-    /// [`Reply::Negative`] after a run that has passed.
+    /// The kind of response that the last run got. It is [`Reply::Negative`] after a run that
+    /// passed.
     pub reply: Reply,
-    /// The last run has had no sign of the host.
+    /// Whether the last run got no response at all from the target's host.
     pub was_silent: bool,
     icmp_error: Option<IcmpError>,
 }
 
-/// The last ICMP error that has failed a run.
+/// The last ICMP error that made a run of the check fail.
 #[derive(Clone, Copy, Debug)]
 struct IcmpError {
     address: SocketAddr,
     at: Millis,
-    /// How many in a row have said "unreachable".
+    /// How many ICMP errors in a row have reported the host or network as unreachable.
     unreachable: u32,
 }
 
@@ -63,15 +67,19 @@ impl LastRuns {
         });
     }
 
-    /// Whether a check that expects nothing had better wait: it has failed `fall` times, and would
-    /// pass only because the router is tired of it.
-    pub fn spares_router(&self, address: SocketAddr, fall: u32, now: Millis) -> bool {
+    /// Returns whether a UDP check that expects no answer should skip this run. That is the case
+    /// for `ROUTER_GAP` after `fall` "unreachable" errors in a row. An earlier run would pass only
+    /// because the router rate-limits its ICMP errors.
+    pub fn awaits_icmp_rate_limit(&self, address: SocketAddr, fall: u32, now: Millis) -> bool {
         self.error_of(address)
             .is_some_and(|it| it.unreachable >= fall && now < it.at + ROUTER_GAP)
     }
 
-    /// The outcome of a run that has got neither an answer nor an error. `refused_at`: when a
-    /// session last got one. No error fails two runs.
+    /// Returns the outcome of a UDP run that got neither an answer nor an ICMP error. `refused_at`
+    /// is when a client's session last got an ICMP error from the target.
+    ///
+    /// A recent error of a session fails the run. If the recent error has already failed a run,
+    /// this run is inconclusive. Without a recent error, the run passes.
     pub fn outcome_of_silence(
         &mut self,
         address: SocketAddr,
@@ -96,7 +104,7 @@ impl LastRuns {
     }
 }
 
-/// A TCP connect that only shows whether a host is there.
+/// A TCP connect whose only purpose is to test whether a host is alive.
 pub(super) struct HostProbe {
     socket: Result<OwnedFd, Fault>,
     deadline: Deadline,
@@ -111,11 +119,13 @@ impl HostProbe {
         }
     }
 
-    /// False also if this host could not ask.
+    /// Waits for the connect, and returns whether the host neither accepted nor refused it. Returns
+    /// `false` if this host could not even start the connect.
     pub fn finds_host_gone(self) -> bool {
         let result = match self.socket {
             Ok(socket) => {
-                // A reset, so that a server on this port sees no connection.
+                // Close with a reset, so that a server listening on this TCP port never sees a
+                // connection.
                 let _ = rustix::net::sockopt::set_socket_linger(&socket, Some(Duration::ZERO));
                 await_connect(&socket, self.deadline)
             }
@@ -163,8 +173,11 @@ mod tests {
         let mut last = LastRuns::default();
         for expected in [false, true] {
             last.note_error(ADDRESS, &Failure::Connect(Errno::NETUNREACH), Millis(1_000));
-            assert_eq!(last.spares_router(ADDRESS, 2, Millis(4_999)), expected);
+            assert_eq!(
+                last.awaits_icmp_rate_limit(ADDRESS, 2, Millis(4_999)),
+                expected
+            );
         }
-        assert!(!last.spares_router(ADDRESS, 2, Millis(5_000)));
+        assert!(!last.awaits_icmp_rate_limit(ADDRESS, 2, Millis(5_000)));
     }
 }

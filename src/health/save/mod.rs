@@ -1,6 +1,6 @@
-//! The states of checks, kept across restarts in a text file.
+//! Keeps the states of the health checks across restarts, in a text file.
 //!
-//! The file is small enough to be written whole at every change:
+//! The file is small, so it is rewritten completely at every change:
 //!
 //! ```text
 //! tcpffee health checks 1
@@ -9,9 +9,9 @@
 //! ```
 //!
 //! The number in the first line is the version of the format. The last line is the checksum of all
-//! bytes before it. `group` is the group's id in the stick table, which stays when the group is
-//! renumbered in the configuration. `run` is the number of results in a row that contradict the
-//! state. Nothing depends on a clock.
+//! bytes before it. `group` is the group's id in the stick table, which stays the same when the
+//! configuration renumbers the group. `run` is the number of results in a row that contradict the
+//! state. The file contains no times.
 
 mod saver; // the thread that writes the file
 #[cfg(test)]
@@ -37,10 +37,10 @@ pub(super) use saver::Saver;
 const TITLE: &str = "tcpffee health checks ";
 const VERSION: u32 = 1;
 const CHECKSUM: &str = "crc32 ";
-/// The largest file that is read; far more than any configuration can fill.
+/// The maximum size of a state file that is read. It is far more than any configuration needs.
 const MAX_FILE_BYTES: u64 = 64 * 1024 * 1024;
 
-/// The state of one target of one check.
+/// The saved state of one target of one health check.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct SavedState {
     /// The group's id in the stick table.
@@ -49,11 +49,11 @@ pub(super) struct SavedState {
     /// The address that is checked, as configured.
     pub target: TargetAddr,
     pub state: CheckState,
-    /// Results in a row that contradict the state.
+    /// The number of latest results in a row that contradict `state`.
     pub run: u32,
 }
 
-/// One line of the file.
+/// One JSON line of the state file, which describes one target of one check.
 #[derive(Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 struct Line {
@@ -64,7 +64,7 @@ struct Line {
     run: u32,
 }
 
-/// Why a file cannot be used.
+/// Why the health checks' state file cannot be used.
 #[derive(Debug, thiserror::Error)]
 enum Unusable {
     #[error("it cannot be read: {0}")]
@@ -83,8 +83,8 @@ enum Unusable {
     Line { line: usize, why: String },
 }
 
-/// Reads the states that an earlier process saved. If the file cannot be used, it is renamed, and
-/// all checks start anew, as they do without a file. A damaged file never prevents the start.
+/// Reads the states that an earlier process saved. An unusable file is renamed, and an empty list
+/// is returned, so that all checks start as passing. A damaged file never prevents the start.
 pub(super) fn load(path: &Path) -> Vec<SavedState> {
     let why = match read(path) {
         Ok(states) => return states,
@@ -110,7 +110,7 @@ pub(super) fn load(path: &Path) -> Vec<SavedState> {
 }
 
 fn read(path: &Path) -> Result<Vec<SavedState>, Unusable> {
-    // Opening a FIFO would wait for a writer.
+    // Check the file type before opening, because opening a FIFO would block until it has a writer.
     if !fs::metadata(path)?.is_file() {
         return Err(Unusable::NotAFile);
     }
@@ -123,7 +123,8 @@ fn read(path: &Path) -> Result<Vec<SavedState>, Unusable> {
     decode(&bytes)
 }
 
-/// The content of the file.
+/// Returns the content of a state file with these states, including the title line and the
+/// checksum.
 fn encode(states: &[SavedState]) -> Vec<u8> {
     let mut text = format!("{TITLE}{VERSION}\n");
     for state in states {
@@ -154,14 +155,16 @@ fn decode(bytes: &[u8]) -> Result<Vec<SavedState>, Unusable> {
         .collect()
 }
 
-/// The version in the first line.
+/// Returns the format version from the file's first line, or `None` if that line is not the
+/// expected title.
 fn version(bytes: &[u8]) -> Option<u32> {
     let rest = bytes.strip_prefix(TITLE.as_bytes())?;
     let line = rest.split(|&byte| byte == b'\n').next()?;
     str::from_utf8(line).ok()?.parse().ok()
 }
 
-/// The text before the last line, if the checksum there is right.
+/// Returns the file's text without its last line, or `None` if the checksum in that line is missing
+/// or wrong.
 fn without_checksum(bytes: &[u8]) -> Option<&str> {
     let whole = bytes.strip_suffix(b"\n")?;
     let end = whole.iter().rposition(|&byte| byte == b'\n')? + 1;
@@ -185,7 +188,7 @@ fn parse(line: &str) -> Result<SavedState, String> {
     })
 }
 
-/// Reads a target as [`TargetAddr`] displays it.
+/// Parses a target in the form in which [`TargetAddr`] displays it.
 fn parse_target(text: &str) -> Option<TargetAddr> {
     if let Ok(address) = text.parse() {
         return Some(TargetAddr::Socket(address));

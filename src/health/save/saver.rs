@@ -1,4 +1,5 @@
-//! The thread that writes the state file. A slow disk must not delay checks.
+//! Writes the health checks' state file in a separate thread, so that a slow disk does not delay
+//! checks.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -10,10 +11,10 @@ use crate::util::state_file;
 
 use super::{SavedState, encode};
 
-/// Between attempts after a failure.
+/// The pause before a failed write of the state file is retried.
 const RETRY: Duration = Duration::from_secs(10);
 
-/// The states could not be written.
+/// The error when the states of the health checks cannot be written to disk.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "cannot save the states of health checks in {}: {source}; free some space there, or make the \
@@ -21,13 +22,14 @@ const RETRY: Duration = Duration::from_secs(10);
     path.display()
 )]
 pub struct SaveError {
-    /// The file.
+    /// The path of the state file.
     pub path: PathBuf,
-    /// The system's error.
+    /// The error that writing the file returned.
     pub source: io::Error,
 }
 
-/// Writes the newest states. Failures are logged, and the write is tried again.
+/// A handle to the thread that writes the newest states to the state file. A failed write is logged
+/// and retried.
 #[derive(Debug)]
 pub(in crate::health) struct Saver {
     shared: Arc<Shared>,
@@ -43,18 +45,18 @@ struct Shared {
 
 #[derive(Debug, Default)]
 struct SaveRequest {
-    /// The newest states, if they are not written yet.
+    /// The newest states, or `None` if no states are waiting to be written.
     states: Option<Vec<SavedState>>,
-    /// The states have not been tried yet.
+    /// Whether `states` is new, as opposed to waiting for a retry after a failed write.
     is_new: bool,
     stop: bool,
 }
 
 impl Saver {
-    /// Starts the thread.
+    /// Starts the thread that writes the state file at `path`.
     ///
     /// # Errors
-    /// The system cannot start a thread.
+    /// Fails if the system cannot start a thread.
     pub fn start(path: &Path) -> io::Result<Saver> {
         let shared = Arc::new(Shared {
             path: path.to_owned(),
@@ -67,8 +69,8 @@ impl Saver {
         Ok(Saver { shared, thread })
     }
 
-    /// Hands over states to be written. They replace those that are not written yet. Never waits
-    /// for the disk.
+    /// Queues `states` for writing, replacing any states that are still waiting. Never blocks on
+    /// the disk.
     pub fn save(&self, states: Vec<SavedState>) {
         let mut request = self.shared.request();
         request.states = Some(states);
@@ -77,18 +79,18 @@ impl Saver {
         self.shared.changed.notify_one();
     }
 
-    /// Writes the newest states if necessary, and stops.
+    /// Writes any states that are still waiting, and stops the thread.
     ///
     /// # Errors
-    /// The newest states could not be written.
+    /// Fails if the newest states could not be written.
     pub fn stop(self) -> Result<(), SaveError> {
         self.shared.request().stop = true;
         self.shared.changed.notify_one();
-        // A panic in a thread ends the process, so there is no error to handle here.
+        // Ignore a join error, because a panic in any thread ends the whole process.
         self.thread.join().unwrap_or(Ok(()))
     }
 
-    /// Whether the last write has failed.
+    /// Returns whether the last write has failed and its states are waiting for a retry.
     #[cfg(test)]
     pub fn is_waiting_to_retry(&self) -> bool {
         let request = self.shared.request();
@@ -124,15 +126,15 @@ impl Shared {
                     if retry_at.replace(Instant::now() + RETRY).is_none() {
                         log::error!("{error}; trying again every {} s", RETRY.as_secs());
                     }
-                    // Newer states may have arrived; otherwise these are tried again.
+                    // Queue these states again for the retry, unless newer states have arrived.
                     self.request().states.get_or_insert(states);
                 }
             }
         }
     }
 
-    /// Waits for new states, or until `retry_at` for those that could not be written. Returns them,
-    /// and whether to stop after them.
+    /// Blocks until there are new states, a stop is requested, or `retry_at` has passed. Returns
+    /// the states to write, if any, and whether the thread should stop afterwards.
     fn next(&self, retry_at: Option<Instant>) -> (Option<Vec<SavedState>>, bool) {
         let mut request = self.request();
         loop {

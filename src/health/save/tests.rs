@@ -1,4 +1,4 @@
-//! The state file: its format, damage to it, and failing disks.
+//! Tests of the health checks' state file: its format, damaged files, and failing writes.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -34,7 +34,7 @@ fn three_states() -> Vec<SavedState> {
     ]
 }
 
-/// The other files in the folder.
+/// Returns all files in the folder of `path`, except `path` itself.
 fn other_files(path: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(path.parent().unwrap()).unwrap();
     let mut paths: Vec<PathBuf> = entries.map(|entry| entry.unwrap().path()).collect();
@@ -154,7 +154,7 @@ fn a_failed_save_is_retried_with_newer_states_and_reported_by_stop() {
     assert!(error.contains(path.to_str().unwrap()), "{error}");
     assert!(error.contains("writable"), "{error}");
     fs::remove_file(&obstacle).unwrap();
-    // The next change is written at once; without one there would be a retry later.
+    // New states are written at once, without waiting for the retry of the failed write.
     saver.save(three_states());
     eventually("the file is written", || path.exists());
     saver.stop().unwrap();

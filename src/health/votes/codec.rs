@@ -1,6 +1,6 @@
-//! Commands, replies and snapshots as bytes: little-endian, without padding.
+//! Encodes the commands, replies and snapshots of the health votes: little-endian, without padding.
 //!
-//! Lists are sorted and without duplicates, and anything else is malformed. So each value has
+//! Lists must be sorted and free of duplicates; any other list is malformed. So each value has
 //! exactly one encoding.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,21 +19,22 @@ use super::state::{NodeReport, VoteState};
 
 /// The version of the snapshot format.
 const STATE_VERSION: u16 = 1;
-/// Bytes of one check with its state.
+/// The encoded size of one check: the group's stick id, the check id, and the state.
 const CHECK_BYTES: usize = 4 + 8 + 1;
-/// Bytes of the largest snapshot: the reports of all nodes, a verdict for each check, and headers.
+/// The size of the largest possible snapshot, with every node's report, the agreed state of every
+/// check, and the headers.
 pub(super) const MAX_STATE_BYTES: usize =
     MAX_NODES * (2 * MAX_CHECKS_OF_NODE * CHECK_BYTES + 64) + 64;
 
-// The kinds of commands.
+// The first byte of an encoded command, which gives its kind.
 const REGISTER: u8 = 1;
 const CHANGE_VOTES: u8 = 2;
 const SET_ALIVE: u8 = 3;
 
-// The states of checks.
+// The byte that encodes the state of a check.
 const PASSING: u8 = 0;
 const FAILING: u8 = 1;
-/// The node no longer has the check.
+/// The state byte in a `ChangeVotes` command for a check that the node no longer has.
 const REMOVED: u8 = 2;
 
 type Result<T> = std::result::Result<T, Malformed>;
@@ -122,7 +123,7 @@ pub(super) fn decode_reply(bytes: &[u8]) -> Result<Reply> {
     Ok(reply)
 }
 
-/// The content of a snapshot.
+/// Encodes the vote state as the content of a Raft snapshot.
 pub(super) fn encode_state(state: &VoteState) -> Vec<u8> {
     let mut out = Vec::new();
     out.put_u16_le(STATE_VERSION);
@@ -208,7 +209,7 @@ fn put_checks(out: &mut Vec<u8>, checks: &BTreeMap<CheckKey, CheckState>) {
     }
 }
 
-/// Reads checks, each with the meaning of its state's byte.
+/// Reads a sorted list of at most `limit` checks. `state` decodes the state byte of each check.
 fn read_checks<T>(
     reader: &mut Reader<'_>,
     limit: usize,

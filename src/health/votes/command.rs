@@ -1,4 +1,4 @@
-//! The commands that nodes write to the log, and the replies.
+//! The commands that nodes write to the Raft log of the health votes, and the replies to them.
 
 use std::collections::BTreeSet;
 
@@ -8,69 +8,73 @@ use tcpffee_raft::membership::MAX_MEMBERS;
 use crate::health::check_id::CheckKey;
 use crate::health::streak::CheckState;
 
-/// The version of the commands.
+/// The version of the commands in the Raft log of the health votes.
 ///
-/// The next version must be 3. Nodes state the newest version that they understand, and there are
-/// builds in use that state 2 here, although they understand only version 1.
+/// The next version must be 3. Each node announces the newest version that it understands, and some
+/// builds in use announce 2 although they understand only version 1.
 pub const VERSION: u16 = 1;
 
-/// The most checks in one command. Nodes with more send several.
+/// The maximum number of checks in one command. A node with more checks sends several commands.
 pub const MAX_CHECKS: usize = 32 * 1024;
 
-/// The most checks of one node: as many as a configuration can have.
+/// The maximum number of checks that one node may report. It equals the most that a configuration
+/// can have.
 pub const MAX_CHECKS_OF_NODE: usize = 4096 * 64;
 
-/// The most nodes in one command.
+/// The maximum number of nodes in one command or snapshot.
 pub const MAX_NODES: usize = MAX_MEMBERS;
 
-/// One command.
+/// A command in the Raft log of the health votes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
-    /// Registers a node's process. Replaces everything that the node reported before.
+    /// Registers a node's process as a voter on health checks. It replaces everything that the node
+    /// has reported before.
     Register {
-        /// The sender.
+        /// The node that registers.
         node: NodeId,
-        /// Identifies its process; random at each start.
+        /// A random number that identifies the node's process. It changes at each start.
         boot: u64,
-        /// Its checks without duplicates, at most [`MAX_CHECKS`]. Others follow by
-        /// [`Command::ChangeVotes`].
+        /// The node's checks with their states: at most [`MAX_CHECKS`], without duplicates. Further
+        /// checks follow in [`Command::ChangeVotes`].
         checks: Vec<(CheckKey, CheckState)>,
     },
-    /// A node's checks have changed. Has no effect unless the same process is registered.
+    /// Reports changes of a node's checks. It has no effect unless the sending process is
+    /// registered.
     ChangeVotes {
-        /// The sender.
+        /// The node whose checks have changed.
         node: NodeId,
-        /// Identifies its process.
+        /// The random number with which the node's process has registered.
         boot: u64,
-        /// At most [`MAX_CHECKS`] changes. `None`: the node no longer has the check.
+        /// The new state of each changed check, or `None` if the node no longer has the check.
+        /// There are at most [`MAX_CHECKS`] entries.
         changes: Vec<(CheckKey, Option<CheckState>)>,
     },
-    /// The leader has heard from exactly these nodes lately, itself included. Unregisters all
-    /// others.
+    /// Sets which nodes are alive, as seen by the leader. All other nodes are unregistered, so
+    /// their votes are ignored.
     SetAlive {
-        /// The nodes.
+        /// The leader, and the nodes that it has recently received messages from.
         nodes: BTreeSet<NodeId>,
     },
 }
 
-/// The reply to a command.
+/// The state machine's reply to a [`Command`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Reply {
-    /// The command's entry in the log.
+    /// The index of the command's entry in the Raft log.
     pub index: Index,
-    /// Its result.
+    /// Whether the command took effect, or why it did not.
     pub status: ReplyStatus,
 }
 
-/// The result of a command.
+/// The result of applying a [`Command`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReplyStatus {
-    /// It took effect.
+    /// The command took effect.
     Done,
-    /// The sender is not a member, or has to register first.
+    /// The command was ignored, because the sender is not a member or has to register first.
     NotRegistered,
-    /// The node would have more than [`MAX_CHECKS_OF_NODE`].
+    /// Some checks were not added, because the node would exceed [`MAX_CHECKS_OF_NODE`].
     TooMany,
-    /// The bytes are not a command of a known version.
+    /// The log entry is not a valid command of a known version.
     Malformed,
 }

@@ -1,4 +1,4 @@
-//! The state machine of the Raft group: applies the log's entries to the [`VoteState`].
+//! The Raft state machine of the health votes. It applies the log's entries to the [`VoteState`].
 
 use std::io::{self, Read};
 
@@ -11,10 +11,11 @@ use super::command::{Reply, ReplyStatus, VERSION};
 use super::shared::SharedVotes;
 use super::state::VoteState;
 
-/// Bytes of one piece of a snapshot.
+/// The size of the pieces in which a snapshot is passed to Raft.
 const PIECE_BYTES: usize = 64 * 1024;
 
-/// A state machine before the log's first entry. It publishes its state in `shared`.
+/// Creates the Raft state machine of the health votes, with an empty state. The machine publishes
+/// each new state in `shared`.
 pub fn machine(shared: &SharedVotes) -> Box<dyn StateMachine> {
     shared.set_state(VoteState::default());
     shared.set_leader_term(None);
@@ -92,7 +93,8 @@ impl StateMachine for Machine {
     }
 }
 
-/// A snapshot. The state is encoded in the thread that reads it.
+/// A Raft snapshot of the votes. It is encoded only when first read, so that the reading thread
+/// does that work.
 enum Snapshot {
     State(VoteState),
     Encoded { bytes: Vec<u8>, read: usize },

@@ -6,27 +6,31 @@
 //!                               └──── verdict → checks → group's status ◀─────┘
 //! ```
 //!
-//! Each node reports the state of its checks to the log of a Raft group, and the leader reports
-//! which nodes are alive. The [`VoteState`] follows from the log alone: a verdict changes only by
-//! more than half of the live nodes that have the check. A thread on each node proposes what the
-//! log lacks, until it has it, and applies new verdicts to the node's checks. Without a leader the
-//! last verdicts stay, until the node serves alone or gives up waiting (`cluster/sync/missing_votes.rs`).
-//! Then its own results count (`checks/own_verdicts.rs`).
+//! Each node reports the states of its checks to the log of a Raft group, and the leader reports
+//! which nodes are alive. The [`VoteState`] is derived from that log alone. It holds each check's
+//! *verdict*: the state that the cluster has agreed on. A verdict changes only if more than half of
+//! the live nodes that have the check vote for the change.
+//!
+//! On each node, a vote thread keeps proposing the node's results until the log has them, and
+//! applies new verdicts to the node's checks. Without a leader, the last verdicts stay in force
+//! until the node begins to serve without a leader or stops waiting for votes
+//! (`cluster/sync/missing_votes.rs`). From then on the node uses its own results
+//! (`checks/own_verdicts.rs`).
 //!
 //! The cluster starts the Raft group with [`machine`] and [`VERSION`], and passes [`HealthVotes`]
 //! to the health checks in [`Dependencies`](super::Dependencies).
 
-mod codec; // commands, replies and snapshots as bytes
-mod command; // what nodes write to the log
+mod codec; // encodes commands, replies and snapshots
+mod command; // the commands that nodes write to the Raft log
 #[cfg(any(test, feature = "testing"))]
-pub mod exercise; // tests with random bytes, also for the fuzzer
-mod machine; // applies the log
-mod node; // pure decisions of one node: what to report
-mod offer; // whether a node can take the traffic, written as votes
-mod proposal; // one pending proposal at a time
-mod shared; // what a node's threads share
-mod state; // the rules of the votes
-mod voter; // the node's vote thread
+pub mod exercise; // tests with random input, also used by the fuzzer
+mod machine; // the Raft state machine, which applies the log
+mod node; // decides, without I/O, what a node reports
+mod offer; // reports whether a node can take the traffic, in the form of votes
+mod proposal; // sends proposals, one at a time
+mod shared; // the vote data that a node's threads share
+mod state; // stores the votes, and computes the majority
+mod voter; // the thread that reports this node's votes and applies the outcome
 
 #[cfg(test)]
 mod tests;

@@ -1,5 +1,6 @@
-//! What a node does about the votes: it reports its own, the leader reports which nodes are alive,
-//! and lasting disagreement with the cluster is shown to the operator.
+//! The decisions that a node makes about the health votes: which of its own votes to report, which
+//! nodes to report as alive while it leads, and when to warn about a lasting disagreement with the
+//! cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -15,14 +16,16 @@ use crate::util::liveness::Liveness;
 use super::command::{Command, MAX_CHECKS};
 use super::state::VoteState;
 
-/// A node that the leader has not heard from for this long has no vote.
+/// A node loses its vote on health checks once the leader has received nothing from it for this
+/// long.
 pub(super) const MAX_SILENCE: Duration = Duration::from_secs(3);
 
-/// The command that reports what the log lacks of this node's checks; `None` if it lacks nothing,
-/// or if the node is not a member.
+/// Returns the command that brings this node's votes in the Raft log up to date with `own`, its
+/// current check states. Returns `None` if the log is up to date, or if the node is not a member.
 ///
-/// It compares the log with the node's checks, and no record is kept of what was sent. So whatever
-/// happens to a proposal, to its leader or to the registration, the missing part is sent again.
+/// The command is computed from the log's state alone, without a record of what was sent. So the
+/// missing votes are sent again if a proposal is lost, the leader changes, or the node's
+/// registration ends.
 pub(super) fn pending_votes(
     state: &VoteState,
     node: NodeId,
@@ -55,8 +58,8 @@ pub(super) fn pending_votes(
     })
 }
 
-/// The members that the leader counts as alive. Another node becomes alive when it is heard, and
-/// stays alive until it has been silent for [`MAX_SILENCE`].
+/// Returns the members that the leader considers alive. A member becomes alive when the leader
+/// receives a message from it, and stays alive until it has been silent for [`MAX_SILENCE`].
 pub(super) fn live_members(
     state: &VoteState,
     leader: NodeId,
@@ -72,14 +75,16 @@ pub(super) fn live_members(
     members.filter(|&node| is_alive(node)).collect()
 }
 
-/// The checks whose state on this node differs from the verdict, and since when.
+/// Tracks the checks whose state on this node differs from the result of the cluster's vote, and
+/// when each difference began.
 #[derive(Debug, Default)]
 pub(super) struct Disagreements {
     since: BTreeMap<CheckKey, Millis>,
 }
 
 impl Disagreements {
-    /// Compares the node's own states with the verdicts.
+    /// Compares this node's check states, `own`, with the results of the cluster's vote. Records
+    /// when each disagreement began, and forgets disagreements that have ended.
     pub fn update(&mut self, state: &VoteState, own: &BTreeMap<CheckKey, CheckState>, now: Millis) {
         let differs = |key: CheckKey, seen: CheckState| {
             let verdict = state.verdict(key);
@@ -94,8 +99,9 @@ impl Disagreements {
         }
     }
 
-    /// A message if this node's state of a check, `seen`, has differed from the verdict for longer
-    /// than the check needs to fall and rise, while another live node agrees with the verdict.
+    /// Returns a warning if `seen`, this node's state of a check, has differed from the cluster's
+    /// vote for longer than `(fall + rise) × interval`. Returns `None` unless another live node
+    /// agrees with the result of the vote.
     pub fn message(
         &self,
         state: &VoteState,

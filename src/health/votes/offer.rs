@@ -1,7 +1,8 @@
-//! A node's offer to take the traffic: it serves clients, and reaches all groups but some.
+//! A node's *offer* to take the traffic: a report that the node serves clients, with the groups
+//! that it cannot reach.
 //!
-//! An offer is written as votes on two reserved check ids. So it ends like other votes when its node
-//! falls silent, and versions that make no offers store it and ignore it.
+//! An offer is written to the Raft log as votes on two reserved check ids. So an offer expires like
+//! any vote when its node goes silent, and older versions store it but ignore it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,24 +15,27 @@ use crate::health::streak::CheckState;
 use super::command::MAX_CHECKS_OF_NODE;
 use super::state::{NodeReport, VoteState};
 
-/// The node serves clients. It is the greatest key, so it is the last of a report in several commands.
+/// The reserved key on which a node votes to report that it serves clients. It is the greatest key,
+/// so it arrives last if a report is split into several commands.
 const SERVES: CheckKey = CheckKey {
     group: StickId(u32::MAX),
     check: CheckId(u64::MAX),
 };
-/// The node cannot reach the group of the key.
+/// The reserved check id on which a node votes to report that it cannot reach a group. The group is
+/// the other half of the `CheckKey`.
 const UNREACHABLE: CheckId = CheckId(u64::MAX - 1);
 
 /// The nodes that serve clients, each with the groups that it cannot reach.
 pub(crate) type Offers = BTreeMap<NodeId, BTreeSet<StickId>>;
 
-/// What this node reports about itself.
+/// This node's report to the cluster of whether it can take the traffic.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Offer {
-    /// The offer of the previous process stays, so that an upgrade changes nothing for other nodes.
+    /// This process has not decided yet. The previous process's report stays in force, so that an
+    /// upgrade changes nothing for other nodes.
     #[default]
     Undecided,
-    /// No node may leave the traffic to this one.
+    /// This node cannot take the traffic, so other nodes must not rely on it.
     Withdrawn,
     Serves {
         unreachable: BTreeSet<StickId>,
@@ -39,7 +43,8 @@ pub(crate) enum Offer {
 }
 
 impl Offer {
-    /// Adds the offer to a node's votes, unless the log would refuse so many.
+    /// Adds this offer to take the traffic to the node's `votes`, as votes on reserved check ids.
+    /// Adds nothing if the votes would then exceed `MAX_CHECKS_OF_NODE`.
     pub(super) fn add_to(
         &self,
         votes: &mut BTreeMap<CheckKey, CheckState>,
@@ -72,7 +77,8 @@ impl NodeReport {
 }
 
 impl VoteState {
-    /// The offers of the live nodes. The node that asks, `own`, is alive even if the log lags.
+    /// Returns the live nodes that offer to take the traffic, each with the groups that it cannot
+    /// reach. This node, `own`, is treated as alive even if the log does not show that yet.
     pub(crate) fn offers(&self, own: NodeId) -> Offers {
         let live = self
             .votes(SERVES)

@@ -1,5 +1,5 @@
-//! One pending proposal at a time. The next one waits until this node has applied the last one, or
-//! knows that it had no effect.
+//! Sends proposals to the Raft log of the health votes, one at a time. The next proposal waits
+//! until this node has applied the previous proposal, or the previous proposal has failed.
 
 use std::time::{Duration, Instant};
 
@@ -13,31 +13,34 @@ use super::codec;
 use super::command::{Command, Reply, ReplyStatus, VERSION};
 use super::state::VoteState;
 
-/// How long to wait until an entry that the leader has applied is applied here.
+/// How long to wait for this node to apply a proposal that the leader has confirmed, before sending
+/// the next proposal anyway.
 const MAX_LAG: Duration = Duration::from_secs(5);
-/// The pause after a proposal that failed.
+/// The pause before the next proposal after a proposal has failed.
 const RETRY: Duration = Duration::from_millis(500);
-/// The pause after a proposal that was rejected. It would most likely be rejected again.
+/// The pause before the next proposal after the state machine has rejected a proposal. It is long,
+/// because a retry would most likely be rejected too.
 const RETRY_REJECTED: Duration = Duration::from_secs(10);
 
-/// The leader's reply, or why there is none.
+/// The encoded reply to a proposal, or the reason why there is no reply.
 pub(super) type ProposalResult = Result<Bytes, ProposalError>;
 
 /// Sends proposals of one kind, one at a time.
 pub(super) struct Proposer {
     progress: Progress,
-    /// How long to wait for a reply.
+    /// How long to wait for the reply to a proposal.
     timeout: Duration,
     sender: Sender<ProposalResult>,
     results: Receiver<ProposalResult>,
 }
 
 enum Progress {
-    /// Nothing is pending. The next proposal may be sent from this moment.
+    /// No proposal is pending. The next proposal may be sent at the time `from` or later.
     Idle { from: Instant },
-    /// Waiting for the reply.
+    /// A proposal has been sent, and its reply has not arrived yet.
     Sent,
-    /// Waiting until this node has applied the entry, at most until the given moment.
+    /// The leader has applied the proposal at `index`. The next proposal waits until this node has
+    /// applied that entry too, but no longer than `until`.
     Applied { index: Index, until: Instant },
 }
 
@@ -52,12 +55,13 @@ impl Proposer {
         }
     }
 
-    /// Receives the results, to be passed to [`Proposer::finish`].
+    /// Returns a receiver for the results of proposals. Pass each result to [`Proposer::finish`].
     pub fn results(&self) -> Receiver<ProposalResult> {
         self.results.clone()
     }
 
-    /// Whether the next proposal may be sent: `state` includes the effect of the last one.
+    /// Returns whether the next proposal may be sent: `state` includes the effect of the previous
+    /// proposal, or the wait after that proposal is over.
     pub fn is_ready(&self, state: &VoteState, now: Instant) -> bool {
         match self.progress {
             Progress::Idle { from } => now >= from,
@@ -66,19 +70,20 @@ impl Proposer {
         }
     }
 
-    /// Sends a proposal.
+    /// Proposes `command` to the Raft log. The result arrives through [`Proposer::results`].
     pub fn send(&mut self, handle: &Handle, command: &Command) {
         self.progress = Progress::Sent;
         let deadline = boot_time().plus(self.timeout.as_millis() as u64);
         let sender = self.sender.clone();
         let done = Box::new(move |result| {
-            // Fails only if the vote thread has stopped.
+            // Ignore the result: sending fails only if the vote thread has stopped.
             let _ = sender.send(result);
         });
         handle.propose(codec::encode_command(command), VERSION, deadline, done);
     }
 
-    /// Takes in the result of the pending proposal.
+    /// Handles the result of the pending proposal, which determines when the next proposal may be
+    /// sent.
     pub fn finish(&mut self, result: ProposalResult, now: Instant) {
         let reply = match &result {
             Ok(bytes) => codec::decode_reply(bytes).ok(),

@@ -1,4 +1,4 @@
-//! What the threads of a node share about the votes.
+//! The data about health votes that the threads of a node share.
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -18,38 +18,44 @@ use super::node::Disagreements;
 use super::offer::Offer;
 use super::state::VoteState;
 
-/// What the threads of a node share about the votes: written by the state machine and the vote
-/// thread, read by the scheduler and by statistics. Clones share the same data.
+/// The data about health votes that the threads of a node share. The Raft state machine and the
+/// vote thread write it; the scheduler and statistics read it. Clones refer to the same data.
 #[derive(Clone)]
 pub struct SharedVotes(Arc<Shared>);
 
 struct Shared {
     node: NodeId,
-    /// The state after the last entry that the log has on this node.
+    /// The vote state after the last log entry that this node has applied.
     state: ArcSwap<VoteState>,
-    /// The state that the node's checks follow. Older than `state` while the log is not up to date.
+    /// The vote state that was last applied to this node's checks. It lags behind `state` while
+    /// this node's log is not up to date.
     applied: ArcSwapOption<VoteState>,
-    /// The term in which this node leads; 0 if it does not.
+    /// The term in which this node leads the Raft group of the health votes, or 0 if it is not the
+    /// leader.
     leader_term: AtomicU64,
     phase: SharedPhase,
-    /// The node has the stick table's log, but has long been without that of the votes.
+    /// Whether this node has stopped waiting for health votes: it still receives the stick table's
+    /// log, but has long received no log of the votes.
     are_missing: AtomicBool,
-    /// See [`SharedVotes::are_outdated`].
+    /// Whether the votes in the log would disable a group because of a check that passes on this
+    /// node. It is updated only while this node uses its own results.
     are_outdated: AtomicBool,
     disagreements: Mutex<Disagreements>,
     offer: ArcSwap<Offer>,
-    /// Holds one message while the vote thread has something to do.
+    /// Wakes the vote thread. The channel holds at most one message, so repeated wake-ups are
+    /// merged.
     wake: Sender<()>,
     woken: Receiver<()>,
 }
 
 impl SharedVotes {
-    /// The votes of a cluster that this node is part of.
+    /// Creates the shared vote data for the node with this id, without any votes yet.
     pub fn new(node: NodeId) -> SharedVotes {
         SharedVotes::in_phase(node, SharedPhase::default())
     }
 
-    /// The same for a node that may serve alone.
+    /// Creates the shared vote data like [`SharedVotes::new`]. `phase` shows the vote thread when
+    /// this node serves without a leader and must use its own results.
     pub(crate) fn in_phase(node: NodeId, phase: SharedPhase) -> SharedVotes {
         let (wake, woken) = bounded(1);
         SharedVotes(Arc::new(Shared {
@@ -67,12 +73,12 @@ impl SharedVotes {
         }))
     }
 
-    /// This node.
+    /// Returns the id of this node.
     pub(super) fn node(&self) -> NodeId {
         self.0.node
     }
 
-    /// The latest state on this node.
+    /// Returns the vote state after the last log entry that this node has applied.
     pub fn state(&self) -> Arc<VoteState> {
         self.0.state.load_full()
     }
@@ -82,22 +88,26 @@ impl SharedVotes {
         self.wake();
     }
 
-    /// The state that the checks follow. Call it only with the right to change the checks.
+    /// Returns the vote state that was last applied to this node's checks. To act on the result,
+    /// hold the checks' write lock (`SharedChecks::write`).
     pub(in crate::health) fn applied(&self) -> Option<Arc<VoteState>> {
         self.0.applied.load_full()
     }
 
-    /// As [`SharedVotes::applied`].
+    /// Records that `state` has been applied to this node's checks. Call this only while holding
+    /// the checks' write lock (`SharedChecks::write`).
     pub(super) fn set_applied(&self, state: Arc<VoteState>) {
         self.0.applied.store(Some(state));
     }
 
-    /// The checks follow no state of the log.
+    /// Records that this node's checks no longer follow any vote state, because the node uses its
+    /// own results.
     pub(super) fn clear_applied(&self) {
         self.0.applied.store(None);
     }
 
-    /// Whether this node's own checks decide.
+    /// Returns whether this node is in a phase without a leader, in which its own check results
+    /// replace the votes.
     pub(super) fn is_alone(&self) -> bool {
         self.0.phase.get().decides_alone()
     }
@@ -111,7 +121,8 @@ impl SharedVotes {
         self.wake();
     }
 
-    /// Whether the log would disable a group that this node, being alone, finds well.
+    /// Returns whether the votes in the log would disable a group because of a check that passes on
+    /// this node. The value is updated only while this node uses its own results.
     pub(crate) fn are_outdated(&self) -> bool {
         self.0.are_outdated.load(Ordering::Acquire)
     }
@@ -120,7 +131,8 @@ impl SharedVotes {
         self.0.are_outdated.store(are_outdated, Ordering::Release);
     }
 
-    /// The term in which this node leads.
+    /// Returns the term in which this node leads the Raft group of the health votes, or `None` if
+    /// it is not the leader.
     pub(super) fn leader_term(&self) -> Option<Term> {
         match self.0.leader_term.load(Ordering::Acquire) {
             0 => None,
@@ -145,9 +157,10 @@ impl SharedVotes {
         }
     }
 
-    /// Wakes the vote thread, because the phase has changed, or a check on this node or in the log.
+    /// Wakes the vote thread. Call this when the node's phase, one of its checks, or the vote state
+    /// has changed.
     pub(crate) fn wake(&self) {
-        // If the channel is full, the thread will wake in any case.
+        // Ignore a full channel: it means that a wake-up is already pending.
         let _ = self.0.wake.try_send(());
     }
 
@@ -155,7 +168,8 @@ impl SharedVotes {
         self.0.woken.clone()
     }
 
-    /// A message if this node has disagreed for long about a check whose state it sees as `seen`.
+    /// Returns a warning if `seen`, this node's state of a check, has differed from the cluster's
+    /// vote for a long time.
     pub(in crate::health) fn disagreement(
         &self,
         key: CheckKey,

@@ -1,13 +1,13 @@
-//! The state of the votes. It depends on nothing but the entries of the log, so it is the same on
-//! every node.
+//! The nodes' votes on health checks, and the resulting *verdict* (the agreed state) of each check.
+//! This state depends only on the entries of the Raft log, so it is the same on every node.
 //!
-//! - A verdict changes only by more than half of the live nodes that have the check. A node that is
-//!   the only one with the check decides alone.
-//! - The first node that reports a check gives its first verdict. So a group that was out stays out
-//!   while its check is new to the log.
-//! - A node that the leader does not count as alive has no vote. When it is alive again, its vote
-//!   counts once it has registered again; until then it counts as a node that has the check and
-//!   does not vote.
+//! - A verdict changes only if more than half of the live nodes that have the check vote for the
+//!   change. If only one node has the check, that node decides.
+//! - The first node to report a check sets its first verdict. So a group that was out stays out
+//!   when its check is new to the log.
+//! - A node that the leader does not consider alive has no vote. Once the node is alive again, it
+//!   must register again to regain its vote. Until then it abstains, but is counted among the live
+//!   nodes that have the check.
 //! - A verdict is forgotten when no member has the check any more.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,48 +21,51 @@ use crate::health::streak::CheckState;
 
 use super::command::{Command, MAX_CHECKS_OF_NODE, ReplyStatus};
 
-/// The state of the votes after some entry of the log. Clones share what has not changed since.
+/// The nodes' votes on health checks and the agreed state of each check, as of one Raft log entry.
+/// Cloning is cheap, because clones share unchanged parts.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct VoteState {
-    /// The last entry applied; later ones may follow that change nothing.
+    /// The index of the last command or membership entry that has been applied.
     pub(super) index: Index,
     pub(super) members: BTreeSet<NodeId>,
-    /// The members that the leader counts as alive.
+    /// The members that the leader considers alive.
     pub(super) alive: BTreeSet<NodeId>,
-    /// What each member has reported.
+    /// The check states that each member has reported.
     pub(super) reports: BTreeMap<NodeId, Arc<NodeReport>>,
     pub(super) verdicts: Arc<BTreeMap<CheckKey, CheckState>>,
 }
 
-/// The checks of one member.
+/// The check states that one member has reported.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct NodeReport {
-    /// Identifies the process; random at each start.
+    /// A random number that identifies the reporting process. It changes at each start.
     pub boot: u64,
-    /// False once the node was not alive. It then has to register again for its votes to count.
+    /// Whether the node's votes are valid. This becomes false when the leader stops considering the
+    /// node alive, and stays false until the node registers again.
     pub is_registered: bool,
-    /// Its checks, each with the state on that node.
+    /// The state of each of the node's checks, according to that node's own results.
     pub checks: BTreeMap<CheckKey, CheckState>,
 }
 
 /// One member's vote on a check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Vote {
-    /// The member.
+    /// The member that cast the vote.
     pub node: NodeId,
-    /// The state that it reported last.
+    /// The state that the member last reported for the check.
     pub state: CheckState,
-    /// Whether the vote counts: the member is alive and registered.
+    /// Whether the vote is counted, which requires that the member is alive and registered.
     pub counts: bool,
 }
 
 impl VoteState {
-    /// The verdict on a check; `None` if no member has reported it.
+    /// Returns the state that the cluster has agreed on for a check, or `None` if no member has
+    /// reported the check.
     pub fn verdict(&self, key: CheckKey) -> Option<CheckState> {
         self.verdicts.get(&key).copied()
     }
 
-    /// The votes on a check, by node.
+    /// Returns the vote of each member that has this check, sorted by node id.
     pub fn votes(&self, key: CheckKey) -> impl Iterator<Item = Vote> + '_ {
         self.reports.iter().filter_map(move |(&node, report)| {
             Some(Vote {
@@ -73,7 +76,8 @@ impl VoteState {
         })
     }
 
-    /// The votes that count: `failing on 02:…:01, 02:…:02; passing on 02:…:03`.
+    /// Formats the counted votes on a check for messages, such as
+    /// `failing on 02:…:01, 02:…:02; passing on 02:…:03`.
     pub fn summary(&self, key: CheckKey) -> String {
         let nodes_with = |state: CheckState| {
             let votes = self.votes(key);
@@ -92,7 +96,7 @@ impl VoteState {
         }
     }
 
-    /// Applies a command from the log.
+    /// Applies a command from the Raft log, and returns the status for its reply.
     pub(super) fn apply(&mut self, command: Command) -> ReplyStatus {
         match command {
             Command::Register { node, boot, checks } => self.register(node, boot, checks),
@@ -108,19 +112,19 @@ impl VoteState {
                         Arc::make_mut(report).is_registered = false;
                     }
                 }
-                self.judge_all();
+                self.recount_all();
                 ReplyStatus::Done
             }
         }
     }
 
-    /// Applies a new membership. The reports of removed nodes are forgotten.
+    /// Applies a new Raft membership, and forgets the votes of removed nodes.
     pub(super) fn set_members(&mut self, membership: &Membership) {
         self.members = membership.members.keys().copied().collect();
         let members = &self.members;
         self.alive.retain(|node| members.contains(node));
         self.reports.retain(|node, _| members.contains(node));
-        self.judge_all();
+        self.recount_all();
     }
 
     fn register(
@@ -142,7 +146,7 @@ impl VoteState {
         if let Some(before) = self.reports.insert(node, Arc::new(report)) {
             concerned.extend(before.checks.keys());
         }
-        self.judge(concerned);
+        self.recount(concerned);
         ReplyStatus::Done
     }
 
@@ -173,11 +177,12 @@ impl VoteState {
             }
         }
         self.add_verdicts(&new);
-        self.judge(changes.iter().map(|(key, _)| *key));
+        self.recount(changes.iter().map(|(key, _)| *key));
         status
     }
 
-    /// Checks without a verdict get the state that was reported first.
+    /// Makes the reported state the agreed state, for each of `checks` that has no agreed state
+    /// yet.
     fn add_verdicts(&mut self, checks: &BTreeMap<CheckKey, CheckState>) {
         for (&key, &state) in checks {
             if !self.verdicts.contains_key(&key) {
@@ -186,13 +191,14 @@ impl VoteState {
         }
     }
 
-    fn judge_all(&mut self) {
+    fn recount_all(&mut self) {
         let keys: Vec<CheckKey> = self.verdicts.keys().copied().collect();
-        self.judge(keys);
+        self.recount(keys);
     }
 
-    /// Updates the verdicts on these checks.
-    fn judge(&mut self, keys: impl IntoIterator<Item = CheckKey>) {
+    /// Recounts the votes on these checks and updates their agreed states. Forgets a check that no
+    /// member has any more.
+    fn recount(&mut self, keys: impl IntoIterator<Item = CheckKey>) {
         for key in keys {
             let Some(&before) = self.verdicts.get(&key) else {
                 continue;
@@ -209,7 +215,8 @@ impl VoteState {
         }
     }
 
-    /// The verdict by the present votes; `None` if no member has the check.
+    /// Returns a check's agreed state after counting the current votes: `before`, unless a majority
+    /// of the live nodes with the check disagrees. Returns `None` if no member has the check.
     fn new_verdict(&self, key: CheckKey, before: CheckState) -> Option<CheckState> {
         let (mut is_known, mut live_nodes, mut against) = (false, 0, 0);
         for vote in self.votes(key) {

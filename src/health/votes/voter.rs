@@ -1,5 +1,5 @@
-//! The vote thread: reports this node's results to the log, and applies the cluster's verdicts
-//! here.
+//! The vote thread. It reports this node's check results to the Raft log, and applies the results
+//! of the cluster's vote to this node's checks.
 
 use std::fmt;
 use std::io;
@@ -24,26 +24,27 @@ use super::node::{live_members, pending_votes};
 use super::proposal::Proposer;
 use super::shared::SharedVotes;
 
-/// How often the leader checks which nodes are alive. The other duties run as often, even without a
-/// wake-up.
+/// The interval at which the leader checks which nodes are alive. The vote thread also does its
+/// other work at least this often, even without a wake-up.
 const TICK: Duration = Duration::from_millis(500);
-/// The timeout of proposals with this node's votes.
+/// The timeout for a proposal that reports this node's votes.
 const VOTES_TIMEOUT: Duration = Duration::from_secs(5);
-/// The timeout of proposals with the live nodes. It is shorter, as they are outdated sooner.
+/// The timeout for a proposal that reports which nodes are alive. It is short, because that list is
+/// soon outdated.
 const ALIVE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What the health checks need for the votes. With it in [`Dependencies`], the cluster decides
-/// about the groups' statuses.
+/// Connects the health checks to the Raft group of the votes. If it is passed in [`Dependencies`],
+/// the nodes' votes decide the groups' statuses.
 #[derive(Clone)]
 pub struct HealthVotes {
     shared: SharedVotes,
     handle: Handle,
 }
 
-/// The running vote thread.
+/// A handle to the running vote thread.
 pub(in crate::health) struct VoteThread {
     pub shared: SharedVotes,
-    /// The thread stops when this is dropped.
+    /// The vote thread stops when this sender is dropped.
     stop: Sender<()>,
     thread: JoinHandle<()>,
 }
@@ -51,15 +52,16 @@ pub(in crate::health) struct VoteThread {
 struct Voter {
     shared: SharedVotes,
     handle: Handle,
-    /// Identifies this process in the log.
+    /// A random number that identifies this process in the Raft log.
     boot: u64,
     checks: Arc<SharedChecks>,
     on_change: OnChange,
-    /// Valid while this node's log is up to date.
+    /// This node's lease in the Raft group of the votes. It is valid only while this node's log is
+    /// up to date.
     lease: LeaseReader,
     votes: Proposer,
     alive: Proposer,
-    /// The term in which this node leads, and how long the others have been silent.
+    /// While this node is the leader: its term, and how long each other node has been silent.
     leads: Option<(Term, Liveness)>,
     /// When the leader next checks which nodes are alive.
     alive_due: Instant,
@@ -67,16 +69,16 @@ struct Voter {
 }
 
 impl HealthVotes {
-    /// `handle` belongs to the Raft group whose state machine is [`machine`](super::machine()) with
-    /// `shared`.
+    /// Combines the shared vote data with a Raft group. The state machine of `handle`'s group must
+    /// have been created by [`machine`](super::machine()) from the same `shared`.
     pub fn new(shared: SharedVotes, handle: Handle) -> HealthVotes {
         HealthVotes { shared, handle }
     }
 
-    /// Starts the thread.
+    /// Starts the vote thread.
     ///
     /// # Errors
-    /// The system cannot start a thread.
+    /// Fails if the system cannot start a thread.
     pub(in crate::health) fn start(
         self,
         checks: &Arc<SharedChecks>,
@@ -112,10 +114,10 @@ impl HealthVotes {
 }
 
 impl VoteThread {
-    /// Stops the thread. Pending votes are not sent.
+    /// Stops the vote thread and waits for it. Votes that have not been proposed yet are dropped.
     pub fn stop(self) {
         drop(self.stop);
-        // A panic in a thread ends the process, so there is no error to handle here.
+        // Ignore the result of the join, because a panic in any thread ends the whole process.
         let _ = self.thread.join();
     }
 }
@@ -139,9 +141,9 @@ impl Voter {
                 default(TICK) => {}
             }
             if self.shared.is_alone() {
-                self.decide_here(Checks::decide_alone);
+                self.use_own_results(Checks::decide_alone);
             } else if self.shared.are_missing() {
-                self.decide_here(|checks| checks.replace_votes(&self.shared.state()));
+                self.use_own_results(|checks| checks.replace_votes(&self.shared.state()));
             } else {
                 self.apply_verdicts();
             }
@@ -150,7 +152,7 @@ impl Voter {
         }
     }
 
-    fn decide_here(&self, decide: impl FnOnce(&mut Checks) -> Vec<StateChange>) {
+    fn use_own_results(&self, decide: impl FnOnce(&mut Checks) -> Vec<StateChange>) {
         let writer = self.checks.write();
         let changes = decide(&mut writer.checks());
         for change in changes {
@@ -161,8 +163,9 @@ impl Voter {
         self.shared.set_outdated(are_outdated);
     }
 
-    /// Applies new verdicts to this node's checks, but only while its log is up to date: a node
-    /// that reads its log at the start, or catches up, must not apply old verdicts.
+    /// Applies the latest results of the cluster's vote to this node's checks. Does nothing unless
+    /// this node's log is up to date, so that a node that is replaying or catching up does not
+    /// apply outdated results.
     fn apply_verdicts(&self) {
         if self.lease.until(boot_time()).is_none() {
             return;
@@ -172,8 +175,8 @@ impl Voter {
         if applied.is_some_and(|applied| Arc::ptr_eq(&applied, &state)) {
             return;
         }
-        // Held until the changes are reported. Otherwise a reload could report its own changes
-        // before.
+        // Hold the write lock until the changes are reported, so that a reload cannot report its
+        // later changes first.
         let writer = self.checks.write();
         writer.checks().follow_votes();
         let changes = writer.checks().apply_votes(&state);
@@ -183,7 +186,7 @@ impl Voter {
         self.shared.set_applied(state);
     }
 
-    /// Proposes the votes that the log lacks.
+    /// Proposes those of this node's votes that the Raft log does not have yet.
     fn report_votes(&mut self) {
         let now = Instant::now();
         let mut own = self.checks.read().states();
@@ -201,7 +204,7 @@ impl Voter {
         }
     }
 
-    /// If this node leads, proposes which nodes are alive.
+    /// If this node is the leader, proposes the set of live nodes whenever that set has changed.
     fn report_alive(&mut self) {
         let now = Instant::now();
         let Some(term) = self.shared.leader_term() else {
@@ -221,7 +224,8 @@ impl Voter {
             return;
         };
         let mut status = self.handle.status();
-        // A node that cannot propose counts as silent: it could not take back its votes and its offer.
+        // Treat a node whose connection for proposals is down as silent. That node could withdraw
+        // neither its votes nor its offer to take the traffic.
         for peer in &status.peers {
             let [_, proposals] = &peer.incoming;
             if !matches!(proposals.state, LinkState::Connected { .. }) {

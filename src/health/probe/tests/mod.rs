@@ -1,4 +1,4 @@
-//! Probes of servers that answer, hang, reset, or send nonsense.
+//! Tests of health checks against servers that answer, hang, reset, or send invalid data.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -18,13 +18,14 @@ mod sources; // checks from `bind_source`
 mod steps; // checks that send and expect
 mod unix; // checks of Unix sockets
 
-/// Long enough for anything on one machine.
+/// A timeout that is long enough for any exchange over the loopback interface.
 const PLENTY: Duration = Duration::from_secs(10);
-/// The timeout for targets that never answer. Their checks must not take much longer.
+/// The timeout for checks of targets that never answer. These checks must not take much longer than
+/// this.
 const SHORT: Duration = Duration::from_millis(300);
-/// How much longer things may take on a loaded machine.
+/// The extra time that a test allows beyond a timeout, in case the machine is overloaded.
 const SLACK: Duration = Duration::from_secs(5);
-/// How much earlier a timeout may end due to rounding.
+/// How much too early a check may time out, because of rounding.
 const EARLY: Duration = Duration::from_millis(10);
 
 fn run(check: &HealthCheck, address: SocketAddr) -> Outcome {
@@ -32,7 +33,8 @@ fn run(check: &HealthCheck, address: SocketAddr) -> Outcome {
     outcome(&probe, &address.into())
 }
 
-/// The outcome of a check. It is repeated if this process was paused during it.
+/// Runs a check against `endpoint` and returns its outcome. Repeats the run if this process was
+/// paused during it.
 fn outcome(probe: &Probe, endpoint: &Endpoint) -> Outcome {
     let endpoints = std::slice::from_ref(endpoint);
     loop {
@@ -50,7 +52,8 @@ fn failed(check: &HealthCheck, address: SocketAddr) -> Failure {
     }
 }
 
-/// Starts a server that calls `serve` for each connection. It ends with the test process.
+/// Starts a TCP server that calls `serve` for each connection, and returns its address. The server
+/// runs until the test process ends.
 fn server(serve: impl Fn(TcpStream) + Send + 'static) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
@@ -62,7 +65,7 @@ fn server(serve: impl Fn(TcpStream) + Send + 'static) -> SocketAddr {
     address
 }
 
-/// Reads a request with its headers and, if it has a length, its body.
+/// Reads an HTTP request, including its body if the request has a `Content-Length`.
 fn read_request(stream: &mut TcpStream) -> String {
     let mut text = String::new();
     let mut byte = [0; 1];
@@ -82,8 +85,8 @@ fn read_request(stream: &mut TcpStream) -> String {
     }
 }
 
-/// Starts a server that answers each request with `answer`. The receiver gets the requests, each
-/// with the bytes that followed it until the end of the connection.
+/// Starts a server that answers each request with `answer`. The returned receiver yields each
+/// request, together with the bytes that followed it on the connection.
 fn answering(answer: &'static str) -> (SocketAddr, Receiver<(String, Vec<u8>)>) {
     let (sender, requests) = channel();
     let address = server(move |mut stream| {
@@ -98,7 +101,8 @@ fn answering(answer: &'static str) -> (SocketAddr, Receiver<(String, Vec<u8>)>) 
 
 const FINE: &str = "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok";
 
-/// MySQL and others block the address of clients that often disconnect without a login.
+/// The server's program must not see a plain TCP check, because MySQL and other servers block
+/// clients that often disconnect without logging in.
 #[test]
 fn a_tcp_check_passes_without_being_accepted_by_the_server() {
     for any_port in ["127.0.0.1:0", "[::1]:0"] {
@@ -111,10 +115,11 @@ fn a_tcp_check_passes_without_being_accepted_by_the_server() {
         for _ in 0..CHECKS {
             assert_eq!(run(&tcp_check(PLENTY), address), Outcome::Passed);
         }
-        // Longer than the kernel delays the end of a handshake.
+        // Wait longer than the kernel delays the final ACK of a handshake (200 ms).
         thread::sleep(Duration::from_millis(300));
         let accepted = std::iter::from_fn(|| listener.accept().ok()).count();
-        // A check whose thread did not run for 200 ms is accepted.
+        // Tolerate a few accepted connections: the handshake completes if a check's thread is
+        // stalled for 200 ms.
         assert!(
             accepted <= CHECKS / 10,
             "{accepted} were accepted at {any_port}"
@@ -176,7 +181,7 @@ fn an_answer_that_has_arrived_counts_even_after_the_deadline() {
     connection
         .send(b"GET / HTTP/1.1\r\n\r\n", deadline)
         .unwrap();
-    // The answer arrives as during a pause of this process.
+    // Let the answer arrive while nothing reads it, as it would during a pause of this process.
     thread::sleep(SHORT);
     let over = Deadline::after(clock, Duration::ZERO);
     while !over.left().is_zero() {
@@ -199,7 +204,7 @@ fn tcp_and_http_checks_of_a_closed_port_are_refused() {
 
 #[test]
 fn a_connection_that_is_never_established_fails_at_the_timeout() {
-    // With a full backlog the kernel drops further handshakes.
+    // Fill the listener's backlog, so that the kernel drops further handshakes.
     let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
     let any: SocketAddr = "127.0.0.1:0".parse().unwrap();
     socket.bind(&any.into()).unwrap();
@@ -244,7 +249,7 @@ fn a_server_that_accepts_and_never_answers_fails_at_the_timeout() {
     assert_eq!(failed(&check, address), Failure::NoAnswer(SHORT));
     let took = begun.elapsed();
     assert!(took + EARLY >= SHORT && took < SHORT + SLACK, "{took:?}");
-    // A TCP check only needs the connection.
+    // A plain TCP check of the same silent server passes, because it needs only the connection.
     assert_eq!(run(&tcp_check(SHORT), address), Outcome::Passed);
 }
 
@@ -466,7 +471,8 @@ fn with_expect_100_the_body_waits_for_the_server_but_not_forever() {
     }
 }
 
-/// The body does not fit into the sockets' buffers, so the server closes while it is being sent.
+/// The request's body is too large for the socket buffers, so the server closes the connection
+/// while the check is still sending.
 #[test]
 fn an_answer_counts_even_if_the_server_did_not_read_the_whole_request() {
     for (answer, expected) in [
@@ -665,7 +671,7 @@ fn each_run_opens_a_new_connection() {
             ),
             Outcome::Passed
         );
-        // Arrives when the probe has closed the connection.
+        // The server reports the request only after the check has closed the connection.
         let (_, rest) = requests.recv_timeout(PLENTY).unwrap();
         assert_eq!(rest, b"");
     }
@@ -696,7 +702,7 @@ fn timeouts_of_a_few_milliseconds_hold() {
         let timeout = Duration::from_millis(timeout_ms);
         for check in [tcp_check(timeout), http_check(timeout, |_| ())] {
             let begun = Instant::now();
-            // The check may pass or fail. It must end in time.
+            // With such a short timeout the check may pass or fail. Only its duration is tested.
             run(&check, address);
             assert!(begun.elapsed() < SLACK);
         }

@@ -1,4 +1,4 @@
-//! Checks from `bind_source`.
+//! Tests of health checks that connect from the addresses of `bind_source`.
 
 use std::net::IpAddr;
 
@@ -17,7 +17,8 @@ fn sources(list: &[&str]) -> SourceAddresses {
     SourceAddresses::new(&config, config.top_level())
 }
 
-/// Starts a server that answers. The receiver gets the source address of each connection.
+/// Starts a server that answers HTTP requests. The returned receiver yields the source address of
+/// each connection.
 fn peers() -> (SocketAddr, Receiver<IpAddr>) {
     let (sender, peers) = channel();
     let address = server(move |mut stream| {
@@ -30,7 +31,8 @@ fn peers() -> (SocketAddr, Receiver<IpAddr>) {
     (address, peers)
 }
 
-/// The probe sends a PROXY protocol header, as a server never sees a TCP check without one.
+/// Builds a probe that sends a PROXY protocol header. Without a header, the test server would never
+/// see the connection of a plain TCP check.
 fn probe(check: &HealthCheck, address: SocketAddr) -> Probe {
     Probe::new(check, &TargetAddr::Socket(address), Some(ProxyHeader::V2))
 }
@@ -53,7 +55,7 @@ fn each_run_uses_the_next_source_address() {
             assert_eq!(outcome, Outcome::Passed);
             assert_eq!(peers.recv_timeout(PLENTY).unwrap().to_string(), expected);
         }
-        // Another list applies from the next run.
+        // A new list of source addresses takes effect at the next run.
         probe.run(&[address.into()], &sources(&["127.0.0.9"]), Clock::start());
         assert_eq!(peers.recv_timeout(PLENTY).unwrap().to_string(), "127.0.0.9");
     }
@@ -128,7 +130,8 @@ fn an_unreachable_address_does_not_hide_the_result_of_another() {
 #[test]
 fn if_all_source_addresses_had_no_port_only_one_is_tried_for_a_while() {
     let not_here = Outcome::NotRun(NotRun::NotHere(NOT_HERE.parse().unwrap()));
-    // Repeated if the machine was too slow: the lack of ports is remembered only briefly.
+    // Repeat the scenario if the machine was too slow, because a lack of local ports is remembered
+    // only briefly.
     let list = loop {
         let (address, peers) = peers();
         let list = sources(&[NOT_HERE, "127.0.0.2"]);
@@ -147,14 +150,15 @@ fn if_all_source_addresses_had_no_port_only_one_is_tried_for_a_while() {
             break list;
         }
     };
-    // This does not concern other targets.
+    // The lack of ports is remembered per target, so a check of another target still tries all
+    // source addresses.
     let (other, peers) = peers();
     let outcome = probe(&tcp_check(PLENTY), other).run(&[other.into()], &list, Clock::start());
     assert_eq!(outcome, Outcome::Passed);
     assert_eq!(peers.recv_timeout(PLENTY).unwrap().to_string(), "127.0.0.2");
 }
 
-/// A reload may add a port that the kernel has given to a check.
+/// A check must not block its local port, because a reload may add a listener on that port.
 #[test]
 fn a_listener_can_use_the_local_port_of_a_check() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();

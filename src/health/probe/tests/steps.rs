@@ -1,4 +1,4 @@
-//! Checks that send and expect, over TCP and UDP.
+//! Tests of health checks with `send` and `expect` steps, over TCP and UDP.
 
 use std::net::UdpSocket;
 
@@ -21,7 +21,8 @@ fn udp(steps: &str) -> HealthCheck {
     }
 }
 
-/// A server that sends these pieces and ends its stream. The receiver gets all that it read.
+/// Starts a TCP server that sends `pieces` one by one and then shuts down sending. The returned
+/// receiver yields all bytes that the server read on each connection.
 fn saying(pieces: &'static [&'static [u8]]) -> (SocketAddr, Receiver<std::io::Result<Vec<u8>>>) {
     let (sender, received) = channel();
     let address = server(move |mut stream| {
@@ -40,7 +41,8 @@ fn saying(pieces: &'static [&'static [u8]]) -> (SocketAddr, Receiver<std::io::Re
     (address, received)
 }
 
-/// A server that answers each datagram with these. The receiver gets the datagrams.
+/// Starts a UDP server that replies to each datagram with all `answers`. The returned receiver
+/// yields the datagrams that the server received.
 fn replying(answers: &'static [&'static str]) -> (SocketAddr, Receiver<Vec<u8>>) {
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
     let (address, (sender, received)) = (socket.local_addr().unwrap(), channel());
@@ -56,7 +58,8 @@ fn replying(answers: &'static [&'static str]) -> (SocketAddr, Receiver<Vec<u8>>)
     (address, received)
 }
 
-/// Waits for this failure: on a busy machine the server may miss the short timeout.
+/// Asserts that the check fails with the message `expected` when it has a short timeout. Tries up
+/// to 20 times, because on a busy machine the server may answer too late.
 fn assert_times_out(check: HealthCheck, address: SocketAddr, expected: &str) {
     let check = HealthCheck {
         timeout: SHORT,
@@ -159,7 +162,8 @@ fn a_udp_check_without_steps_passes_at_a_silent_server() {
 
 #[test]
 fn a_closed_udp_port_refuses_and_the_next_address_is_tried() {
-    // A connected socket keeps the port, and refuses everybody else.
+    // Simulate a closed port with a socket that is connected to itself. It keeps the port reserved,
+    // and datagrams from other senders are refused.
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
     let closed = socket.local_addr().unwrap();
     socket.connect(closed).unwrap();

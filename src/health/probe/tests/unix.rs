@@ -1,4 +1,4 @@
-//! Targets that are Unix sockets.
+//! Tests of health checks whose targets are Unix sockets.
 
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
@@ -11,7 +11,7 @@ use tempfile::TempDir;
 use super::*;
 use crate::config::UnixPath;
 
-/// A Unix socket in its own directory.
+/// The path of a Unix socket for a test, in a temporary directory of its own.
 struct TestSocket {
     directory: TempDir,
 }
@@ -39,7 +39,8 @@ impl TestSocket {
         }
     }
 
-    /// Starts a server that calls `serve` for each connection. It ends with the test process.
+    /// Starts a server on this socket that calls `serve` for each connection. The server runs until
+    /// the test process ends.
     fn serve(&self, serve: impl Fn(UnixStream) + Send + 'static) {
         let listener = UnixListener::bind(self.path()).unwrap();
         thread::spawn(move || {
@@ -49,8 +50,8 @@ impl TestSocket {
         });
     }
 
-    /// Starts a server that sends `answer` to each request. The receiver gets all bytes of each
-    /// connection.
+    /// Starts a server that sends `answer` in reply to each request. The returned receiver yields
+    /// all bytes that the server read on each connection.
     fn answer(&self, answer: &'static str) -> Receiver<Vec<u8>> {
         let (sender, seen) = channel();
         self.serve(move |mut stream| {
@@ -102,7 +103,8 @@ fn a_unix_socket_can_have_tcp_and_http_checks() {
 
 #[test]
 fn a_proxy_header_arrives_in_one_piece_with_the_request() {
-    // A Unix socket has no addresses, and strict receivers reject `PROXY UNKNOWN`.
+    // The version 1 header uses loopback addresses, because a Unix socket has no IP addresses and
+    // strict receivers reject `PROXY UNKNOWN`.
     let v1 = b"PROXY TCP4 127.0.0.1 127.0.0.1 65535 65535\r\n";
     for (version, header) in [(ProxyHeader::V1, &v1[..]), (ProxyHeader::V2, LOCAL_V2)] {
         let socket = TestSocket::new();
@@ -131,7 +133,7 @@ fn errors_of_a_socket_path_have_their_own_reasons() {
         let shown = missing.failed(&check).to_string();
         assert!(shown.starts_with("cannot connect: No such file"), "{shown}");
 
-        // The socket file of a server that has ended.
+        // A socket file that a stopped server has left behind refuses the connection.
         let stale = TestSocket::new();
         drop(UnixListener::bind(stale.path()).unwrap());
         assert_eq!(stale.failed(&check), Failure::Refused);
@@ -157,7 +159,8 @@ fn a_socket_without_permission_has_its_own_reason() {
         let failure = thread::scope(|scope| {
             let as_nobody = scope.spawn(|| {
                 const NOBODY: libc::uid_t = 65_534;
-                // SAFETY: only changes which files this thread may use, and the thread ends here.
+                // SAFETY: `setfsuid` only changes which files this thread may access, and the
+                // thread ends right after the check.
                 unsafe { libc::setfsuid(NOBODY) };
                 socket.failed(&check)
             });
@@ -172,7 +175,8 @@ fn a_socket_without_permission_has_its_own_reason() {
     }
 }
 
-/// Fills the backlog of a listener, so that further connections wait.
+/// Creates a listener on `socket` and fills its backlog, so that further connects block. Returns
+/// the listener and the queued connections.
 fn fill_backlog(socket: &TestSocket) -> (Socket, Vec<UnixStream>) {
     let listener = Socket::new(Domain::UNIX, Type::STREAM, None).unwrap();
     listener
@@ -211,14 +215,15 @@ fn a_check_waits_for_room_in_the_backlog() {
         let socket = TestSocket::new();
         let (listener, held) = fill_backlog(&socket);
         thread::spawn(move || {
-            thread::sleep(SHORT / 2); // most likely the check waits by now
+            thread::sleep(SHORT / 2); // give the check time to block in its connect
             loop {
                 let (stream, _) = listener.accept().unwrap();
                 let _ = (&stream).write_all(FINE.as_bytes());
                 let _ = (&stream).read(&mut [0; 4096]);
             }
         });
-        // Otherwise the server waits for their requests.
+        // Close the connections that fill the backlog. Otherwise the server would block, waiting
+        // for their requests.
         let ends = thread::spawn(move || {
             thread::sleep(SHORT / 2);
             drop(held);
@@ -239,7 +244,7 @@ fn closing_resetting_and_silent_servers_have_their_own_reasons() {
     });
     assert_eq!(ends.failed(&check), Failure::Closed);
 
-    // Closing with unread bytes sends a reset.
+    // This server closes with unread bytes, which resets the connection.
     let resets = TestSocket::new();
     resets.serve(|mut stream| stream.read_exact(&mut [0; 1]).unwrap());
     assert_eq!(resets.failed(&check), Failure::Reset);

@@ -1,5 +1,5 @@
-//! Commands and memberships from random bytes. Most concern the same few nodes and checks, so that
-//! the nodes vote on the same.
+//! Generates commands and memberships from random bytes. Most of them use the same few nodes and
+//! checks, so that several nodes vote on the same check.
 
 use tcpffee_raft::ids::{Index, NodeId};
 use tcpffee_raft::membership::{Member, Membership, Role};
@@ -58,14 +58,15 @@ impl<'a> Generator<'a> {
         membership(self.nodes::<Vec<_>>())
     }
 
-    /// Some of the nodes 0 to 7.
+    /// Returns a random subset of the nodes 0 to 7.
     fn nodes<T: FromIterator<NodeId>>(&mut self) -> T {
         let nodes = self.source.byte();
         let ids = (0..8).filter(|node| nodes >> node & 1 == 1);
         ids.map(NodeId).collect()
     }
 
-    /// Sorted and without duplicates, as commands are encoded.
+    /// Returns a few random checks, each with a value from `value`. The list is sorted and free of
+    /// duplicates, as in an encoded command.
     fn checks<T>(&mut self, mut value: impl FnMut(&mut Self) -> T) -> Vec<(CheckKey, T)> {
         let count = self.source.byte() % 7;
         let mut checks: Vec<_> = (0..count).map(|_| (self.key(), value(self))).collect();
@@ -109,7 +110,7 @@ impl<'a> Generator<'a> {
     }
 }
 
-/// These nodes as voters.
+/// Returns a membership in which all these nodes are voters.
 pub fn membership(nodes: impl IntoIterator<Item = NodeId>) -> Membership {
     let member = Member {
         role: Role::Voter,

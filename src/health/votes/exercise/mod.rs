@@ -1,8 +1,8 @@
-//! What must hold for any bytes in the log or in a snapshot. Driven by a fuzz target, and by
-//! property tests in every test run.
+//! Checks properties that must hold for any bytes in the Raft log or in a snapshot of the health
+//! votes. A fuzz target and the property tests both run these checks.
 
-mod generate; // values from random bytes
-pub(super) mod replicas; // equal logs lead to equal states, by the rules
+mod generate; // builds commands and memberships from random bytes
+pub(super) mod replicas; // checks that replicas agree, and follow the voting rules
 #[cfg(test)]
 mod tests;
 
@@ -17,10 +17,11 @@ use generate::Generator;
 #[cfg(test)]
 pub(super) use generate::membership;
 
-/// Runs one of the checks in this module. The first byte chooses which, the others are its input.
+/// Runs one of this module's property checks. The first byte selects the check, and the remaining
+/// bytes are its input.
 ///
 /// # Panics
-/// A command, a snapshot or the rules of the votes are broken.
+/// Panics if the encoding of a command or snapshot, or a voting rule, is violated.
 pub fn log(bytes: &[u8]) {
     let Some((kind, bytes)) = bytes.split_first() else {
         return;
@@ -38,7 +39,8 @@ pub fn log(bytes: &[u8]) {
     }
 }
 
-/// Bytes that can be decoded are the only encoding of their value.
+/// Asserts that if `bytes` decode to a command, reply or snapshot, encoding that value gives the
+/// same bytes.
 fn decode_and_encode(bytes: &[u8]) {
     if let Ok(command) = decode_command(bytes) {
         assert_eq!(encode_command(&command), bytes);
@@ -51,7 +53,8 @@ fn decode_and_encode(bytes: &[u8]) {
     }
 }
 
-/// Any command and reply is decoded as it was encoded.
+/// Asserts that a command and a reply generated from `bytes` decode to the values that were
+/// encoded.
 fn encode_and_decode(bytes: &[u8]) {
     let mut generator = Generator::new(bytes);
     let (cut, damage) = (generator.source.short(), generator.source.damage());
@@ -68,7 +71,8 @@ fn encode_and_decode(bytes: &[u8]) {
     decode_and_encode(&damage.apply_to(&encoded));
 }
 
-/// Truncated bytes, and bytes that are too long, are errors.
+/// Asserts that decoding fails if `encoded` is truncated or has an extra byte. `error` decodes its
+/// input and returns the error.
 fn only_whole(encoded: &[u8], cut: u16, error: impl Fn(&[u8]) -> Option<Malformed>) {
     let cut = usize::from(cut) % encoded.len();
     assert_eq!(error(&encoded[..cut]), Some(Malformed::Truncated));
@@ -76,24 +80,24 @@ fn only_whole(encoded: &[u8], cut: u16, error: impl Fn(&[u8]) -> Option<Malforme
     assert_eq!(error(&longer), Some(Malformed::Trailing(1)));
 }
 
-/// A count above its limit is an error, whatever follows.
+/// Asserts that decoding fails if the length of a list exceeds its limit, whatever bytes follow.
 fn exceed_limit(bytes: &[u8]) {
     let mut source = Source::new(bytes);
     let (which, more) = (source.byte(), u32::from(source.short()) + 1);
     let zeros = |count: usize| vec![0; 4 * count];
     let (before, limit) = match which % 8 {
-        // Commands: the checks of a new process, changes, live nodes.
+        // Cases 0 to 2 exceed the list in a `Register`, a `ChangeVotes` and a `SetAlive` command.
         0 => ([&[1], &[1; 16][..]].concat(), MAX_CHECKS),
         1 => ([&[2], &[1; 16][..]].concat(), MAX_CHECKS),
         2 => (vec![3], MAX_NODES),
-        // Snapshots: members, live nodes, reports.
+        // Cases 3 to 5 exceed a snapshot's list of members, of live nodes, and of reports.
         3..=5 => (zeros(usize::from(which % 8) - 3), MAX_NODES),
-        // The checks in a report.
+        // Case 6 exceeds the list of checks in one node's report in a snapshot.
         6 => (
             [&zeros(2)[..], &[1, 0, 0, 0][..], &[1; 17]].concat(),
             MAX_CHECKS_OF_NODE,
         ),
-        // Verdicts.
+        // The last case exceeds a snapshot's list of agreed check states.
         _ => (zeros(3), MAX_NODES * MAX_CHECKS_OF_NODE),
     };
     let count = limit as u32 + more;

@@ -1,5 +1,5 @@
-//! Replicas that apply the same log have the same state, and so have those that start with a
-//! snapshot. Every entry changes verdicts only by the rules.
+//! Checks that replicas that apply the same log have the same vote state, even if one starts from a
+//! snapshot. Also checks that every log entry follows the voting rules.
 
 use std::io;
 
@@ -15,16 +15,16 @@ use crate::health::votes::codec::{decode_reply, decode_state, encode_command};
 use crate::health::votes::command::VERSION;
 use crate::health::votes::{SharedVotes, VoteState, machine};
 
-/// The most entries of one log.
+/// The maximum number of entries in a generated log.
 const MAX_ENTRIES: u64 = 64;
 
-/// A replica of the state machine.
+/// One replica of the health votes' state machine, with the state that it publishes.
 pub(super) struct Replica {
     machine: Box<dyn StateMachine>,
     pub shared: SharedVotes,
 }
 
-/// One entry of the log.
+/// A generated Raft log entry.
 pub(super) struct Entry {
     pub index: u64,
     pub content: Content,
@@ -36,9 +36,11 @@ pub(super) enum Content {
     Time,
 }
 
-/// Two replicas apply a random log. At times the second is replaced by a new one that starts with a
-/// snapshot of the first; the first applies another entry before the snapshot is read. In the end,
-/// a damaged snapshot is restored.
+/// Applies a random log to two replicas, and asserts that their states stay equal.
+///
+/// At random points, the second replica is replaced by a new replica that is restored from a
+/// snapshot of the first. The first replica applies one more entry before that snapshot is read. At
+/// the end, restoring a damaged snapshot is tested.
 pub(super) fn run_log(bytes: &[u8]) {
     let mut generator = Generator::new(bytes);
     let damage = [generator.source.damage(), generator.source.damage()];
@@ -77,7 +79,8 @@ pub(super) fn run_log(bytes: &[u8]) {
     restore_over(&mut other, &damaged, generator);
 }
 
-/// Restores what may be a snapshot in a replica that has another state.
+/// Tests restoring `snapshot`, which may be invalid, into a replica that has already applied a few
+/// random entries.
 pub(super) fn restore_over_another(snapshot: &[u8], mut generator: Generator<'_>) {
     let mut used = Replica::new();
     for index in 1..4 {
@@ -86,8 +89,9 @@ pub(super) fn restore_over_another(snapshot: &[u8], mut generator: Generator<'_>
     restore_over(&mut used, snapshot, generator);
 }
 
-/// A valid snapshot is the only encoding of its state, and replaces any state before it. Anything
-/// else changes nothing.
+/// Restores `snapshot` into the `used` replica and checks the result. A valid snapshot must replace
+/// the whole state, and must encode back to the same bytes. An invalid snapshot must change
+/// nothing.
 fn restore_over(used: &mut Replica, snapshot: &[u8], mut generator: Generator<'_>) {
     let before = used.shared.state();
     let mut new = Replica::new();
@@ -130,7 +134,7 @@ pub(super) fn next_entry(generator: &mut Generator<'_>, index: u64) -> Entry {
     Entry { index, content }
 }
 
-/// Both give the same reply.
+/// Applies `entry` to both replicas, and asserts that they give the same valid reply.
 fn apply_to_both(one: &mut Replica, other: &mut Replica, entry: &Entry) {
     let replies = one.apply(entry);
     assert_eq!(replies, other.apply(entry));
@@ -140,9 +144,12 @@ fn apply_to_both(one: &mut Replica, other: &mut Replica, entry: &Entry) {
     }
 }
 
-/// The rules in their simplest form, for the states before and after an entry: a verdict has
-/// changed if and only if more than half of the live nodes with the check vote against it. Only
-/// members report, and a check has a verdict while any of them has it.
+/// Asserts the voting rules for the states before and after one log entry:
+///
+/// - A check's agreed state changes exactly if more than half of the live nodes with the check vote
+///   against it.
+/// - A check has an agreed state as long as any member has the check.
+/// - Only members have reports.
 fn check_rules(before: &VoteState, after: &VoteState) {
     for (key, &verdict) in after.verdicts.iter() {
         let votes: Vec<_> = after.votes(*key).collect();
@@ -172,7 +179,7 @@ fn check_rules(before: &VoteState, after: &VoteState) {
 }
 
 impl Replica {
-    /// A replica before the log's first entry.
+    /// Creates a replica that has applied no log entry yet.
     pub fn new() -> Replica {
         let shared = SharedVotes::new(NodeId(1));
         Replica {
@@ -181,7 +188,8 @@ impl Replica {
         }
     }
 
-    /// Applies an entry. Commands have one reply, other entries none.
+    /// Applies one log entry and returns the replies: one for a command, and none for any other
+    /// entry.
     pub fn apply(&mut self, entry: &Entry) -> Vec<Bytes> {
         let event = match &entry.content {
             Content::Command { version, body } => Event::Command {

@@ -1,4 +1,4 @@
-//! Runs what the fuzz target runs, in every test run.
+//! Runs the fuzz target's checks as property tests, so that every test run includes them.
 
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -15,7 +15,7 @@ proptest! {
     #[test]
     fn random_commands_and_snapshots_are_decoded_exactly_or_rejected(
         kind in 0_u8..4,
-        // Small bytes are more often valid.
+        // Favour small byte values, because they are more often valid in an encoding.
         bytes in vec(prop_oneof![any::<u8>(), 0_u8..4], 0..200),
     ) {
         log(&[&[kind], &bytes[..]].concat());

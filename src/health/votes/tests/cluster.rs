@@ -1,4 +1,4 @@
-//! Votes on real checks in a real cluster.
+//! Tests of the votes with real health checks in a real Raft cluster.
 
 use tcpffee_raft::ids::NodeId;
 
@@ -53,7 +53,8 @@ fn two_of_three_nodes_change_the_verdict_everywhere_and_back() {
         statuses[0].2.contains("health check TCP is failing"),
         "{statuses:?}"
     );
-    // With one of the servers up again, it is passing on two of three nodes.
+    // Once one server is up again, the check passes on two of the three nodes, so the group comes
+    // Up.
     cluster.set_server_up(1, true);
     cluster.wait_for_status(Status::Up);
     assert!(cluster.has_change(2, "health check TCP is passing by vote"));
@@ -107,7 +108,8 @@ fn the_vote_of_a_stopped_node_does_not_count_after_three_seconds() {
     });
     let alive: Vec<u64> = cluster.votes(0).alive.iter().map(|node| node.0).collect();
     assert_eq!(alive, [1, 2]);
-    // When the node is back with the same vote, it is half of two and changes nothing.
+    // The restarted node votes "passing" again. That is only one of two votes, so the group stays
+    // Draining.
     cluster.run(2);
     cluster.wait_for_votes();
     cluster.wait_for_vote(2, Passing);
@@ -167,7 +169,8 @@ fn a_reload_keeps_verdicts_and_reports_new_checks() {
     cluster.set_server_up(0, false);
     cluster.set_server_up(1, false);
     cluster.wait_for_status(Status::Draining);
-    // The check is passing on node 3. All the same, the group must not be Up for a moment.
+    // The check passes on the reloaded node itself. Even so, the reload must keep the cluster's
+    // result, and not make the group Up for a moment.
     let more = "[[groups.1.healthchecks]]\nfall = 7\nrise = 1\ninterval = 0.1\ntimeout = 0.1\n";
     cluster.reload(2, more);
     assert_eq!(cluster.status(2), Status::Draining);
@@ -188,7 +191,8 @@ fn a_cluster_of_one_decides_alone() {
     cluster.wait_for_status(Status::Draining);
     cluster.set_server_up(0, true);
     cluster.wait_for_status(Status::Up);
-    // A node that reads its log after a restart must not apply old verdicts.
+    // A node that replays its log after a restart must not apply the outdated results of earlier
+    // votes.
     cluster.stop(0);
     cluster.nodes[0].clear_changes();
     cluster.run(0);
@@ -196,7 +200,8 @@ fn a_cluster_of_one_decides_alone() {
     eventually("the latest verdict is applied", || cluster.is_up_to_date(0));
     assert!(!cluster.has_change(0, "by vote"));
     assert_eq!(cluster.status(0), Status::Up);
-    // After a restart, the group has the status of the saved states at once.
+    // After a restart, the saved check states give the group its status at once, before any votes
+    // arrive.
     cluster.set_server_up(0, false);
     cluster.wait_for_status(Status::Draining);
     cluster.stop(0);

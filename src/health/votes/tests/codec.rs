@@ -1,4 +1,4 @@
-//! Commands, replies and snapshots as bytes. Random ones are tested in
+//! Tests of the encoding of vote commands. Random commands, replies and snapshots are tested in
 //! [`exercise`](super::super::exercise).
 
 use super::*;

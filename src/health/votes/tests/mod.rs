@@ -1,9 +1,9 @@
-mod cluster; // votes in a real cluster
-mod codec; // commands, replies and snapshots as bytes
-mod node; // what a node reports, and when
-mod offer; // offers to take the traffic
-mod rules; // the rules of the votes, one by one
-mod test_cluster; // a real cluster in one process
+mod cluster; // tests of the votes in a real cluster
+mod codec; // tests of the encoding of commands
+mod node; // tests of what a node reports, and when
+mod offer; // tests of the nodes' offers to take the traffic
+mod rules; // tests of each voting rule
+mod test_cluster; // the fixture that runs a real cluster in one process
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use crate::groups::StickId;
 use crate::health::check_id::{CheckId, CheckKey};
 use crate::health::streak::CheckState::{self, Failing, Passing};
 
-/// A check of group 1.
+/// Returns the key of the check with this number in group 1.
 fn check(number: u64) -> CheckKey {
     CheckKey {
         group: StickId(1),
@@ -29,14 +29,15 @@ fn nodes(ids: &[u64]) -> BTreeSet<NodeId> {
     ids.iter().copied().map(NodeId).collect()
 }
 
-/// The process of every node, unless a test is about that.
+/// The `boot` number that identifies each node's process, except in tests that restart a node.
 const BOOT: u64 = 7;
 
-/// The state of the votes, with short forms of the commands.
+/// A [`VoteState`] with shorthand methods for applying commands in tests.
 struct Votes(VoteState);
 
 impl Votes {
-    /// A cluster of nodes 1 to `count`, all alive.
+    /// Returns the votes of a cluster whose nodes 1 to `count` are all alive, but have not
+    /// registered yet.
     fn of_nodes(count: u64) -> Votes {
         let ids: Vec<u64> = (1..=count).collect();
         let mut votes = Votes(VoteState::default());
@@ -45,7 +46,8 @@ impl Votes {
         votes
     }
 
-    /// A cluster of nodes 1 to `count`, where check 1 is passing on each.
+    /// Returns the votes of a cluster whose nodes 1 to `count` have all reported check 1 as
+    /// passing.
     fn all_passing(count: u64) -> Votes {
         let mut votes = Votes::of_nodes(count);
         for node in 1..=count {

@@ -1,4 +1,5 @@
-//! What a node reports, which nodes a leader counts as alive, and when a node disagrees.
+//! Tests of which votes a node reports, which nodes a leader considers alive, and when a node warns
+//! that it disagrees with the cluster.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -96,7 +97,8 @@ fn many_checks_are_reported_in_several_commands() {
     assert_eq!(votes.0.verdicts.len(), own.len());
 }
 
-/// The live members when node 1 has led for `led_ms`. `silent_ms` is by Raft.
+/// Returns the members that node 1 considers alive after it has been leader for `led_ms`.
+/// `silent_ms` gives each node's time since its last Raft message, or `None` if it has sent none.
 fn live(votes: &Votes, led_ms: u64, silent_ms: &[(u64, Option<u64>)]) -> BTreeSet<NodeId> {
     let mut liveness = Liveness::default();
     let silent = || silent_ms.iter().map(|&(node, ms)| (NodeId(node), ms));
@@ -125,7 +127,7 @@ fn with_a_new_leader_silent_nodes_keep_their_status_at_first() {
 fn after_a_pause_of_the_leader_silent_nodes_keep_their_status_at_first() {
     let mut votes = Votes::of_nodes(3);
     votes.set_alive(&[1, 2, 3]);
-    // After a pause of a minute, only node 2 has been heard again.
+    // The leader was paused for a minute, and has since received messages only from node 2.
     let alive = |ran_ms: u64| live(&votes, ran_ms, &[(2, Some(10)), (3, Some(60_000 + ran_ms))]);
     assert_eq!(alive(0), nodes(&[1, 2, 3]));
     assert_eq!(alive(2_999), nodes(&[1, 2, 3]));

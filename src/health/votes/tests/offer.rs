@@ -1,4 +1,4 @@
-//! Offers in the log.
+//! Tests of how the Raft log stores the nodes' offers to take the traffic.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,8 @@ fn report(votes: &mut Votes, node: u64, boot: u64, offer: &Offer) {
     assert_eq!(status, ReplyStatus::Done);
 }
 
-/// Three nodes vote, but only node 1 makes an offer: the others run an older version.
+/// Returns the votes of three nodes, of which only node 1 offers to take the traffic, as if the
+/// other nodes ran an older version. Also returns the expected offers.
 fn one_offer() -> (Votes, Offers) {
     let mut votes = Votes::all_passing(3);
     let unreachable = BTreeSet::from([StickId(1), StickId(u32::MAX)]);

@@ -1,4 +1,4 @@
-//! The rules of the votes, one by one.
+//! Tests of each rule by which the nodes' votes decide the state of a check.
 
 use super::*;
 

@@ -1,5 +1,5 @@
-//! A cluster in one process, with health checks of real listeners, and with Raft on real sockets
-//! and files.
+//! A test fixture that runs a cluster in one process. Its health checks connect to real listeners,
+//! and its Raft uses real sockets and files.
 
 use std::net::{SocketAddr, TcpListener};
 use std::sync::{Arc, Mutex};
@@ -29,7 +29,7 @@ use crate::net::resolve::Resolver;
 use crate::util::clock::Clock;
 use crate::util::watched_loops::WatchedLoops;
 
-/// The port of all servers.
+/// The port on which every checked test server listens.
 const SERVER_PORT: u16 = 9480;
 
 pub struct Cluster {
@@ -39,16 +39,16 @@ pub struct Cluster {
     _block: AddressBlock,
 }
 
-/// One node, running or stopped.
+/// One node of the test cluster, which may be running or stopped.
 pub struct Node {
-    /// The server that this node checks. Each node has its own, so that a server can fail for one
-    /// node only.
+    /// The address of the server that this node checks. Each node checks a different server, so
+    /// that a test can make the check fail on one node only.
     server: SocketAddr,
-    /// Present while the server works.
+    /// The listener of the checked server, or `None` while that server is down.
     listener: Option<TcpListener>,
-    /// Whether its configuration has the check.
+    /// Whether this node's configuration includes the health check.
     pub has_check: bool,
-    /// The reasons of all changes since the last [`Node::clear_changes`].
+    /// The reasons of all check state changes on this node since the last [`Node::clear_changes`].
     changes: Arc<Mutex<Vec<String>>>,
     running: Option<Running>,
 }
@@ -61,7 +61,7 @@ struct Running {
 }
 
 impl Cluster {
-    /// Nodes that are not running yet. All servers work.
+    /// Creates a cluster of `count` nodes without starting them. All checked servers are up.
     pub fn prepare(count: u8) -> Cluster {
         let block = AddressBlock::claim();
         let host = |number| block.address(1, number);
@@ -89,7 +89,8 @@ impl Cluster {
         cluster
     }
 
-    /// Running nodes with a leader, where all votes count.
+    /// Starts a cluster of `count` nodes, and waits until every node is alive and registered to
+    /// vote.
     pub fn start(count: u8) -> Cluster {
         let mut cluster = Cluster::prepare(count);
         for number in 0..usize::from(count) {
@@ -99,7 +100,8 @@ impl Cluster {
         cluster
     }
 
-    /// Waits until the votes of all running nodes count.
+    /// Waits until every running node is alive and registered to vote, as seen on all running
+    /// nodes.
     #[track_caller]
     pub fn wait_for_votes(&self) {
         eventually("all nodes are alive and registered", || {
@@ -113,7 +115,7 @@ impl Cluster {
         });
     }
 
-    /// Starts a node. Its folder is kept between runs.
+    /// Starts the node with this index. The node's files are kept from its earlier runs.
     pub fn run(&mut self, number: usize) {
         let raft_config = self.raft_config(number);
         let votes = SharedVotes::new(raft_config.node);
@@ -191,7 +193,8 @@ impl Cluster {
         }
     }
 
-    /// Applies a configuration with `more` at its end.
+    /// Reloads a node's health checks from the default test configuration with the TOML text `more`
+    /// appended.
     pub fn reload(&mut self, number: usize, more: &str) {
         let config = self.checks_config(number, more);
         let node = self.nodes[number].running.as_mut().expect("it is running");
@@ -200,7 +203,7 @@ impl Cluster {
         reload.apply();
     }
 
-    /// Stops a node normally.
+    /// Stops a node cleanly, if it is running.
     pub fn stop(&mut self, number: usize) {
         if let Some(node) = self.nodes[number].running.take() {
             node.handle.stop();
@@ -230,7 +233,7 @@ impl Cluster {
         self.node(number).votes.state()
     }
 
-    /// The group's status on a node.
+    /// Returns the status of the checked group on the node with this index.
     pub fn status(&self, number: usize) -> Status {
         self.node(number).status.status()
     }
@@ -239,7 +242,7 @@ impl Cluster {
         self.node(number).status.with_reason().1.to_string()
     }
 
-    /// Whether a node's checks follow the latest state of its log.
+    /// Returns whether a node has applied the latest vote state in its log to its checks.
     pub fn is_up_to_date(&self, number: usize) -> bool {
         let applied = self.node(number).votes.applied();
         applied.is_some_and(|applied| Arc::ptr_eq(&applied, &self.votes(number)))
@@ -253,7 +256,7 @@ impl Cluster {
         &self.node(number).handle
     }
 
-    /// Waits for a leader.
+    /// Waits until a running node is the leader, and returns that node's index.
     #[track_caller]
     pub fn leader(&self) -> usize {
         let mut found = None;
@@ -265,7 +268,7 @@ impl Cluster {
         found.expect("found above")
     }
 
-    /// Waits until the group has this status on all running nodes.
+    /// Waits until the checked group has this status on all running nodes.
     #[track_caller]
     pub fn wait_for_status(&self, status: Status) {
         eventually("the status is the same on all nodes", || {
@@ -273,7 +276,8 @@ impl Cluster {
         });
     }
 
-    /// Waits until all running nodes have this vote of node `voter` in their logs.
+    /// Waits until the log of every running node shows that the node with index `voter` votes for
+    /// `state`.
     #[track_caller]
     pub fn wait_for_vote(&self, voter: usize, state: CheckState) {
         let voter = self.peers[voter].id;
@@ -289,7 +293,7 @@ impl Cluster {
         });
     }
 
-    /// Whether a node has reported a change with these words in its reason.
+    /// Returns whether a node has reported a check state change whose reason contains `words`.
     pub fn has_change(&self, number: usize, words: &str) -> bool {
         let changes = self.nodes[number].changes.lock().expect("no panic");
         changes.iter().any(|reason| reason.contains(words))
