@@ -12,10 +12,10 @@ use crate::util::clock::Millis;
 
 /// How long an address of a peer is tried before the next one. This allows for a handshake with one
 /// lost packet.
-const TRIED_FOR: Duration = Duration::from_secs(2);
+const ADDRESS_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the peer's last working address is retried before the next address. The time is long
 /// because the peer is most likely just restarting.
-const TRUSTED_FOR: Duration = Duration::from_secs(10);
+const LAST_WORKING_ADDRESS_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Default)]
 pub(super) struct Dialled {
@@ -62,7 +62,13 @@ impl Dialled {
         let next = match listed {
             Some((at, since)) => {
                 let is_trusted = self.has_worked == Some(ips[at]);
-                if now.since(since) < if is_trusted { TRUSTED_FOR } else { TRIED_FOR } {
+                if now.since(since)
+                    < if is_trusted {
+                        LAST_WORKING_ADDRESS_TIMEOUT
+                    } else {
+                        ADDRESS_TIMEOUT
+                    }
+                {
                     return Some(ips[at]);
                 }
                 ips[(at + 1) % ips.len()]

@@ -147,7 +147,7 @@ impl ClusterView {
         others.collect()
     }
 
-    pub(crate) fn hears_a_peer(&self) -> bool {
+    pub(crate) fn is_connected_to_a_peer(&self) -> bool {
         let peers = self.stick_table.status().peers;
         peers
             .iter()

@@ -68,14 +68,14 @@ impl GroupLink {
         let _ = self.due.0.try_send(());
     }
 
-    pub(super) fn ask_for_ids(&self) {
+    pub(super) fn request_stick_ids(&self) {
         self.needs_ids.store(true, Ordering::Release);
         self.wake_supervisor();
     }
 
     /// Returns whether the sync thread has requested, since the last call, that the groups take
     /// their stick ids from the Raft log. Clears the request.
-    pub fn take_need_for_ids(&self) -> bool {
+    pub fn take_stick_id_request(&self) -> bool {
         self.needs_ids.swap(false, Ordering::AcqRel)
     }
 

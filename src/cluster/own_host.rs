@@ -46,7 +46,7 @@ pub(crate) fn own_id_by_host(
     environment: &Environment,
     mut wait: impl FnMut(&NodeIdError, Duration) -> bool,
 ) -> Result<Option<MacAddress>, NodeIdError> {
-    if !goes_by_host(config, environment) {
+    if !is_identified_by_host(config, environment) {
         return Ok(None);
     }
     // Try without DNS first, but only if Raft listens on wildcard addresses. A specific listen
@@ -101,7 +101,7 @@ pub(super) fn guess_by_host(
 
 /// Returns whether this node must find its entry in `[[peers]]` by `host`. That is the case if some
 /// peer has no `mac_address`, and no MAC address identifies this node.
-pub(super) fn goes_by_host(config: &ProcessSettings, environment: &Environment) -> bool {
+pub(super) fn is_identified_by_host(config: &ProcessSettings, environment: &Environment) -> bool {
     let has_mac = |macs| {
         !matches!(
             find_own(&config.peers, &macs),

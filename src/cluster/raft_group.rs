@@ -99,7 +99,7 @@ impl RaftGroup {
 
 /// Converts Raft's start error. If a socket could not be opened, the result also names the setting
 /// that has the socket's address.
-pub(super) fn name_setting(
+pub(super) fn add_setting_to_error(
     error: driver::StartError,
     config: &ProcessSettings,
 ) -> super::StartError {

@@ -101,7 +101,7 @@ pub(crate) fn check_stores(
     config: &ProcessSettings,
     environment: &Environment,
 ) -> Result<(), StartError> {
-    let own = if own_host::goes_by_host(config, environment) {
+    let own = if own_host::is_identified_by_host(config, environment) {
         own_host::guess_by_host(config, environment)?.map(node_id)
     } else {
         Some(identify(config, environment)?.1)
@@ -275,7 +275,7 @@ impl PreparedCluster {
                 secrets.clone(),
             );
             RaftMember::start(raft, lease, machine, seed, recorder)
-                .map_err(|error| raft_group::name_setting(error, config))
+                .map_err(|error| raft_group::add_setting_to_error(error, config))
         };
 
         let stick_table = start(

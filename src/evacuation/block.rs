@@ -138,7 +138,7 @@ impl Block {
 
     /// Returns whether packets have been blocked without a gap. The block can expire if the process
     /// is suspended and cannot renew it.
-    pub fn has_held(&self) -> bool {
+    pub fn has_never_lapsed(&self) -> bool {
         is_recent(*self.renewed.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }

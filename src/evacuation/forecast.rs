@@ -8,7 +8,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::conntrack::Conntrack;
-use super::leave::{Report, is_away};
+use super::leave::{Report, is_unreachable};
 use super::link::{ANSWER_TIMEOUT, Link, explain, out_of_order};
 use super::{
     Evacuation, FromLeaving, FromOther, Offer, Peer, Shared, check_rights, routes, with_each,
@@ -154,7 +154,7 @@ impl Forecast {
         {
             let reason = match answer {
                 Ok(it) if !it.held.is_empty() => CANNOT_STAND_ASIDE.to_owned(),
-                Err(error) if !is_away(error) => explain(error),
+                Err(error) if !is_unreachable(error) => explain(error),
                 _ => continue,
             };
             reasons.push(format!(
@@ -210,7 +210,7 @@ impl Forecast {
         let away = Vec::from_iter(
             self.others
                 .iter()
-                .filter(|(_, it)| it.as_ref().is_err_and(is_away))
+                .filter(|(_, it)| it.as_ref().is_err_and(is_unreachable))
                 .map(|(peer, _)| &*peer.host),
         );
         let then = match shared.proxy.in_force().config.no_quorum {

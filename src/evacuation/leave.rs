@@ -47,7 +47,7 @@ const ABORT_POLL: Duration = Duration::from_millis(20);
 
 /// A move is abandoned if the receiving node refuses more than this number of sessions and also
 /// more than half of all. The fault then lies with that node, not with single sessions.
-const FEW_REFUSED: usize = 10;
+const TOLERATED_REFUSALS: usize = 10;
 
 pub(super) const NOTHING_TO_MOVE: &str =
     "this node does not have the movable addresses; nothing has to move";
@@ -205,7 +205,7 @@ impl<'a> Leaving<'a> {
         for (peer, answer) in answers {
             match answer {
                 Ok(link) => self.aside.push(link),
-                Err(error) if is_away(&error) => {}
+                Err(error) if is_unreachable(&error) => {}
                 Err(error) => reasons.push(about(&peer, error) + "; it might take the address"),
             }
         }
@@ -237,7 +237,7 @@ impl<'a> Leaving<'a> {
 
 /// Returns whether `error` means that a node is unreachable or stopped. A move can ignore such a
 /// node: a stopped node is on standby anyway.
-pub(super) fn is_away(error: &io::Error) -> bool {
+pub(super) fn is_unreachable(error: &io::Error) -> bool {
     use ErrorKind::{ConnectionRefused, HostUnreachable, NetworkUnreachable, TimedOut};
     matches!(
         error.kind(),
@@ -329,14 +329,14 @@ impl<'a> Leaving<'a> {
             FromOther::AcceptedExcept(refused) => refused,
             _ => return Err(out_of_order()),
         };
-        if !is_last && refused.len() > FEW_REFUSED.max(self.departure.moving() / 2) {
+        if !is_last && refused.len() > TOLERATED_REFUSALS.max(self.departure.moving() / 2) {
             return Err(io::Error::other(format!(
                 "most connections would end ({})",
                 refused[0].1
             )));
         }
         self.departure.note_refused(refused);
-        if !self.blocks.iter().all(|block| block.has_held()) {
+        if !self.blocks.iter().all(|block| block.has_never_lapsed()) {
             return Err(io::Error::other("this process was paused for too long"));
         }
         shared.standby.hold()
@@ -350,11 +350,11 @@ impl<'a> Leaving<'a> {
     ) -> Outcome<'a> {
         let shared = self.shared;
         let link = &mut receiver.link;
-        let has_left = || held_of(&self.moving).is_empty() || link.has_news(Duration::ZERO);
+        let has_left = || held_of(&self.moving).is_empty() || link.wait_readable(Duration::ZERO);
         let reason = if !wait_until(RELEASE_TIMEOUT, has_left) {
             let path = shared.standby.path().display();
             format!("the address has not left this node; keepalived has to track {path}")
-        } else if !link.has_news(TAKE_OVER_TIMEOUT) {
+        } else if !link.wait_readable(TAKE_OVER_TIMEOUT) {
             format!(
                 "the address has not arrived at {}; check keepalived there",
                 receiver.peer.host

@@ -95,7 +95,7 @@ impl Link {
 
     /// Waits until the link has data to read or is closed. Returns `false` if `timeout` passes
     /// first.
-    pub fn has_news(&self, timeout: Duration) -> bool {
+    pub fn wait_readable(&self, timeout: Duration) -> bool {
         let mut polled = [PollFd::new(self.stream.socket(), PollFlags::IN)];
         poll(&mut polled, Timespec::try_from(timeout).ok().as_ref()).is_ok_and(|ready| ready > 0)
     }

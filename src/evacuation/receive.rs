@@ -38,7 +38,7 @@ const ASIDE_TIMEOUT: Duration = Duration::from_secs(60);
 /// gives the receiving node time to get the address.
 const ASIDE_AFTER_LOSS: Duration = Duration::from_secs(2);
 /// How long a new offer waits for this node's standby from a previous move to end.
-const ASIDE_ENDS: Duration = Duration::from_millis(300);
+const STANDBY_END_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// A move that another node has offered, and that the supervisor has yet to handle.
 #[derive(Debug)]
@@ -84,7 +84,7 @@ impl Shared {
             _ if self.addresses.is_empty() => link.send(&failed("it has no movable_addresses")),
             // Wait briefly before refusing the offer, because this node may still be on standby for
             // a move that has just failed.
-            FromLeaving::Offer(_) if !wait_until(ASIDE_ENDS, || !self.standby.is_on()) => {
+            FromLeaving::Offer(_) if !wait_until(STANDBY_END_TIMEOUT, || !self.standby.is_on()) => {
                 link.send(&failed("it is stopping, or stands aside for another move"))
             }
             FromLeaving::Offer(offer) => {
@@ -213,7 +213,7 @@ impl Evacuation {
         wait_until(ADDRESS_TIMEOUT, || {
             has_arrived() || shared.decisions.is_decided(offer.id)
         });
-        if !block.has_held() {
+        if !block.has_never_lapsed() {
             return Err(io::Error::other("it was paused for too long"));
         }
         if !shared.decisions.decide(offer.id, has_arrived()) {

@@ -45,11 +45,11 @@ pub struct Hold<'a>(&'a Standby);
 
 impl Standby {
     /// Writes the initial content of the standby file. A file left by an earlier process is reset
-    /// even if `is_used` is false. `is_for_good` keeps the node on standby permanently.
+    /// even if `is_used` is false. `is_permanent` keeps the node on standby permanently.
     pub fn start(
         [pid_path, table_path]: [&Path; 2],
         is_used: bool,
-        is_for_good: bool,
+        is_permanent: bool,
         may_have_booted: bool,
     ) -> Standby {
         let has_left = with_suffix(table_path, ".evacuated");
@@ -58,12 +58,12 @@ impl Standby {
         let standby = Standby {
             path: path.unwrap_or_else(|| with_suffix(pid_path, ".standby")),
             is_used,
-            holds: Mutex::new(usize::from(is_for_good) + usize::from(returns)),
+            holds: Mutex::new(usize::from(is_permanent) + usize::from(returns)),
             has_left,
             returns_until: Mutex::new(returns.then(|| Instant::now() + RETURN_TIMEOUT)),
         };
         if is_used || standby.path.exists() {
-            standby.write_or_log(is_for_good || returns);
+            standby.write_or_log(is_permanent || returns);
         }
         if let Some(text) = standby.warning() {
             log::info!("{text}");
@@ -176,11 +176,11 @@ impl Standby {
         let _ = std::fs::remove_file(&self.has_left); // usually the file does not exist
     }
 
-    pub fn follow_return(&self, hears_a_peer: impl FnOnce() -> bool) {
+    pub fn follow_return(&self, is_connected_to_a_peer: impl FnOnce() -> bool) {
         let Some(until) = *self.returns_until() else {
             return;
         };
-        if hears_a_peer() {
+        if is_connected_to_a_peer() {
             self.end_return();
         } else if until <= Instant::now() {
             log::warn!(

@@ -37,7 +37,7 @@ impl Watch {
         let ((wake, woken), (found, elsewhere)) = (bounded(1), bounded(1));
         let weak = Arc::downgrade(shared);
         let thread = std::thread::Builder::new().name("move-watch".to_owned());
-        if let Err(error) = thread.spawn(move || look_for_trouble(&weak, &woken, &found)) {
+        if let Err(error) = thread.spawn(move || watch_for_obstacles(&weak, &woken, &found)) {
             log::error!("cannot watch whether connections could move: {error}");
         }
         // Treat all addresses as just lost, because the old process of an upgrade may have lost any
@@ -56,7 +56,7 @@ impl Watch {
     }
 }
 
-fn look_for_trouble(shared: &Weak<Shared>, woken: &Receiver<()>, found: &Sender<Vec<IpAddr>>) {
+fn watch_for_obstacles(shared: &Weak<Shared>, woken: &Receiver<()>, found: &Sender<Vec<IpAddr>>) {
     let (mut trials, mut logged) = (Trials::default(), Vec::new());
     while let Some(shared) = shared.upgrade() {
         trials.run(&shared);
@@ -105,9 +105,12 @@ impl Evacuation {
         };
         let held = shared.held();
         shared.notices.state().has_addresses = !held.is_empty();
-        shared
-            .standby
-            .follow_return(|| shared.cluster.as_ref().is_some_and(|it| it.hears_a_peer()));
+        shared.standby.follow_return(|| {
+            shared
+                .cluster
+                .as_ref()
+                .is_some_and(|it| it.is_connected_to_a_peer())
+        });
         shared.notices.state().returning = shared.standby.warning();
         if held != watch.held {
             let before = std::mem::replace(&mut watch.held, held.clone());
@@ -138,7 +141,7 @@ impl Evacuation {
 
     /// Returns the host of a node that can serve clients better than this node, if an evacuation to
     /// it has not been tried yet. This node keeps reporting ready until
-    /// [`Evacuation::give_up_traffic`] is called.
+    /// [`Evacuation::mark_better_node_tried`] is called.
     pub fn better_node(&self) -> Option<String> {
         let state = self.shared.notices.state();
         state
@@ -148,7 +151,7 @@ impl Evacuation {
             .map(|it| it.host.clone())
     }
 
-    pub fn give_up_traffic(&self) {
+    pub fn mark_better_node_tried(&self) {
         if let Some(node) = &mut self.shared.notices.state().better_node {
             node.was_tried = true;
         }

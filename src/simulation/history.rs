@@ -62,13 +62,13 @@ pub struct History {
     pub unsettled: u64,
     /// Whether only a client's simultaneous connections must use one server. Set for runs in which
     /// sticks without connections may be evicted or moved.
-    only_open_ones_count: bool,
+    checks_only_open_connections: bool,
 }
 
 impl History {
-    pub fn new(only_open_ones_count: bool) -> History {
+    pub fn new(checks_only_open_connections: bool) -> History {
         History {
-            only_open_ones_count,
+            checks_only_open_connections,
             ..History::default()
         }
     }
@@ -161,13 +161,13 @@ impl History {
     fn valid_until(&self, visit: &Visit) -> u64 {
         let ended = match visit.ended {
             Some(ended) => ended,
-            None if self.only_open_ones_count => u64::MAX - EXPIRATION_MS,
+            None if self.checks_only_open_connections => u64::MAX - EXPIRATION_MS,
             None => return u64::MAX,
         };
         let losses = self.losses.iter().filter(|&&(node, from, to)| {
             node == visit.node && from <= ended + REPORTED_WITHIN_MS && visit.began <= to
         });
-        if self.only_open_ones_count {
+        if self.checks_only_open_connections {
             // Treat the connection as ended when its node was cut off or went down, because the
             // cluster then loses track of it.
             let lost = losses.map(|&(_, from, _)| from).min();

@@ -27,7 +27,7 @@ struct Order {
     lasting: Option<Status>,
     /// Whether the last order was given without `--keep`, and so may currently override the
     /// `lasting` order.
-    is_covered: bool,
+    has_temporary_order: bool,
     /// The node on which the order was given. `None` once the Raft log has the order.
     unsent_on: Option<usize>,
     logged_at: u64,
@@ -57,7 +57,7 @@ impl Operator {
         up.any(|it| {
             self.orders
                 .get(&it.server)
-                .is_none_or(|it| it.lasting.is_none() && !it.is_covered)
+                .is_none_or(|it| it.lasting.is_none() && !it.has_temporary_order)
         })
     }
 }
@@ -192,8 +192,8 @@ impl World {
         self.history.note(self.now, event);
         result?;
         let order = self.operator.orders.entry(server).or_default();
-        (order.is_covered, order.unsent_on) = (!keep && status != Status::Up, Some(host));
-        if !order.is_covered {
+        (order.has_temporary_order, order.unsent_on) = (!keep && status != Status::Up, Some(host));
+        if !order.has_temporary_order {
             order.lasting = Some(status).filter(|it| *it != Status::Up);
         }
         Ok(())
@@ -226,7 +226,7 @@ impl World {
             .copied()
             .unwrap_or_default();
         let is_known = order.unsent_on.is_none() && self.now > order.logged_at + FOLLOWED_WITHIN_MS;
-        let is_disabled = order.lasting == Some(Status::Disabled) && !order.is_covered;
+        let is_disabled = order.lasting == Some(Status::Disabled) && !order.has_temporary_order;
         if is_known && is_disabled && self.version >= APPLIED_ORDERS && self.is_current(host) {
             self.history.fail(
                 self.now,

@@ -142,7 +142,7 @@ impl World {
             hosts: (0..nodes).map(host).collect(),
             operator,
             follows_files: true,
-            // Files that are edited differ for seconds.
+            // In runs with edits, reload less often, so that the nodes' files differ for seconds.
             reload_odds: if odds.edit > 0 { 2_000 } else { 20_000 },
             version: VERSION,
             traffic: None,

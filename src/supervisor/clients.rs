@@ -83,7 +83,7 @@ impl Supervisor {
         if group.status() == Status::Draining {
             lines.push(format!("warning: {title} is Draining: {}", group.reason()));
         }
-        lines.extend(self.doubts(&closed));
+        lines.extend(self.unconfirmed_move_warnings(&closed));
         lines.extend(self.save_sticks());
         Ok(Report { text, lines })
     }
@@ -222,7 +222,7 @@ impl Supervisor {
 
     /// Returns warnings about cluster nodes that may not have applied the move of a stick: nodes
     /// that did not reply, or all nodes if this node has no leader.
-    pub(super) fn doubts(&self, answers: &Answers) -> Vec<String> {
+    pub(super) fn unconfirmed_move_warnings(&self, answers: &Answers) -> Vec<String> {
         let Some(cluster) = self.mode.cluster().map(|it| it.view()) else {
             return Vec::new();
         };

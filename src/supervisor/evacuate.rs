@@ -57,7 +57,7 @@ impl Supervisor {
             log::info!("evacuating to {host}, which reaches more servers");
             // Ignore the result, because `leave` has already logged it.
             let _ = self.leave(Some(&host), false, &Reply::to_nobody(), || false);
-            self.evacuation.give_up_traffic();
+            self.evacuation.mark_better_node_tried();
         }
     }
 

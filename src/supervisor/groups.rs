@@ -235,7 +235,7 @@ impl GroupManager {
         let (mut orders, before) = (link.orders(), process.in_force());
         self.save_orders_of(&before, Some(&mut orders));
         let Some(known) = link
-            .take_need_for_ids()
+            .take_stick_id_request()
             .then(|| link.known_groups())
             .flatten()
         else {

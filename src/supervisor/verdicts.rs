@@ -56,13 +56,13 @@ impl Supervisor {
         };
         self.health
             .hold_fallen(|group, status| self.groups.hold(&process, group, status));
-        self.move_everybody();
+        self.fail_over_shared_sticks();
     }
 
     /// Moves the stick of each `key = "everybody"` service off a failed group, without waiting for
     /// a client. Otherwise a primary that fails and recovers while no client connects would get all
     /// clients again.
-    fn move_everybody(&mut self) {
+    fn fail_over_shared_sticks(&mut self) {
         let (generation, now) = (self.proxy.in_force(), self.clock.now());
         let mut ops = Vec::new();
         for service in &generation.config.services {
@@ -71,7 +71,7 @@ impl Supervisor {
             };
             self.log_move(&generation.groups, from);
             let to = self
-                .is_stranded_at(from)
+                .needs_failover_from(from)
                 .then(|| successor(&generation.groups, from, key.as_ref(), now));
             let Some(to) = to.flatten() else { continue };
             let (groups, is_disabled) = ((from.stick_id, to.stick_id), !from.status().is_usable());
@@ -135,7 +135,7 @@ impl Supervisor {
 
     /// Returns whether a stick must leave `group` because health checks have disabled the group or
     /// found its server dead.
-    fn is_stranded_at(&self, group: &Group) -> bool {
+    fn needs_failover_from(&self, group: &Group) -> bool {
         let is_out = if group.status().is_usable() {
             group.is_out_by_checks() && self.health.finds_dead(group.id)
         } else {

@@ -52,7 +52,7 @@ impl Votes {
     /// disable a group that passes this node's checks.
     pub fn with_lease(self, are_outdated: bool, now: Millis) -> Votes {
         match self {
-            _ if !(self.are_missing() && are_outdated) => Votes::Current,
+            _ if !(self.uses_own_results() && are_outdated) => Votes::Current,
             Votes::Outdated(since) if now.since(since) >= RENEWED_WITHIN => Votes::Current,
             Votes::Outdated(_) => self,
             _ => Votes::Outdated(now),
@@ -78,13 +78,13 @@ impl Votes {
     }
 
     /// Returns whether this node uses its own health check results instead of the cluster's votes.
-    pub fn are_missing(self) -> bool {
+    pub fn uses_own_results(self) -> bool {
         !matches!(self, Votes::Current | Votes::Awaited(_))
     }
 
     /// Returns whether this node, as leader, may write its health verdicts to the stick table's
     /// Raft log.
-    pub fn decide_for_all(self) -> bool {
+    pub fn may_write_verdicts(self) -> bool {
         matches!(self, Votes::Current | Votes::Replaced)
     }
 }
@@ -106,7 +106,7 @@ mod tests {
             };
             let before = votes;
             votes = votes.next(facts, Millis(at * 1_000));
-            (votes != before && votes.are_missing()).then_some((at, votes))
+            (votes != before && votes.uses_own_results()).then_some((at, votes))
         });
         changes.collect()
     }
@@ -119,7 +119,7 @@ mod tests {
     #[test]
     fn votes_that_are_back_count_when_they_are_renewed_or_have_had_time_for_that() {
         let back = Replaced.with_lease(true, Millis(0));
-        assert!(back.with_lease(true, Millis(29_000)).are_missing());
+        assert!(back.with_lease(true, Millis(29_000)).uses_own_results());
         assert_eq!(back.with_lease(true, Millis(30_000)), Current);
         assert_eq!(back.with_lease(false, Millis(1)), Current);
         assert_eq!(Current.with_lease(true, Millis(0)), Current);

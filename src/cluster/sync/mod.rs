@@ -152,7 +152,7 @@ impl Synchronizer {
         if source == Source::Unchanged {
             return;
         }
-        let is_current = matches!(source, Source::Log | Source::LogAtLast);
+        let is_current = matches!(source, Source::Log | Source::LogJustCaughtUp);
         let failing: HashSet<_> = log
             .agreed
             .health_statuses
@@ -185,7 +185,9 @@ impl Synchronizer {
             }
             let cause = match source {
                 Source::Own if differs => ALONE_REASON,
-                Source::Log | Source::LogAtLast if differs || source == Source::LogAtLast => {
+                Source::Log | Source::LogJustCaughtUp
+                    if differs || source == Source::LogJustCaughtUp =>
+                {
                     // Review open connections even if the group's effective status stays the same
                     // because its local status is worse. Open connections depend on the cluster's
                     // status.
@@ -283,7 +285,7 @@ impl Synchronizer {
         let (own, are_confirmed) = (self.node().identity().node, self.link.has_confirmed_ids());
         let are_agreed = self.labels.are_agreed(log, own, are_confirmed);
         if !are_agreed {
-            self.link.ask_for_ids();
+            self.link.request_stick_ids();
         }
         are_agreed
     }

@@ -28,7 +28,7 @@ pub(super) enum Source {
     OldLog,
     /// Use the Raft log, with which this process has only just caught up. Report the status of
     /// every group.
-    LogAtLast,
+    LogJustCaughtUp,
     Log,
 }
 
@@ -46,7 +46,7 @@ impl Progress {
             Progress::CaughtUp if phase.decides_alone() => (self, Source::Own),
             Progress::CaughtUp => (self, Source::Log),
             _ if phase.decides_alone() => (Progress::Serving, Source::Own),
-            _ if is_registered => (Progress::CaughtUp, Source::LogAtLast),
+            _ if is_registered => (Progress::CaughtUp, Source::LogJustCaughtUp),
             Progress::Serving => (self, Source::Unchanged),
             Progress::Reading => (self, Source::OldLog),
         }

@@ -142,7 +142,7 @@ impl SyncThread {
                 let lost_majority = self.lost_majority().map(Arc::new);
                 self.handle.lost_majority.store(lost_majority);
             }
-            std::thread::park_timeout(if self.may_rest(&status) {
+            std::thread::park_timeout(if self.may_sleep_longer(&status) {
                 IDLE_INTERVAL
             } else {
                 INTERVAL
@@ -153,7 +153,7 @@ impl SyncThread {
     /// Returns whether the sync thread may sleep for the longer `IDLE_INTERVAL`. It may not while
     /// the node is busy, a member is silent, or a change is waiting to be applied by all nodes (a
     /// fence).
-    fn may_rest(&self, status: &Status) -> bool {
+    fn may_sleep_longer(&self, status: &Status) -> bool {
         let agreed = self.sync.node().replica().peek_agreed();
         self.handle.is_idle.load(Ordering::Acquire)
             && agreed.fences.is_empty()
@@ -182,7 +182,12 @@ impl SyncThread {
         let leadership = Leadership {
             silent_ms: &|node| status.members.iter().find(|it| it.id == node)?.silent_ms,
             has_passed: &|index| self.raft.fence(index),
-            failing: &|| votes.decide_for_all().then(&self.health_statuses).flatten(),
+            failing: &|| {
+                votes
+                    .may_write_verdicts()
+                    .then(&self.health_statuses)
+                    .flatten()
+            },
         };
         self.sync.lead(leads.then_some(leadership), now);
     }
@@ -199,9 +204,9 @@ impl SyncThread {
         } else {
             before.next(facts, now)
         };
-        if votes.are_missing() != before.are_missing() {
-            self.health_votes.set_missing(votes.are_missing());
-            if votes.are_missing() {
+        if votes.uses_own_results() != before.uses_own_results() {
+            self.health_votes.set_missing(votes.uses_own_results());
+            if votes.uses_own_results() {
                 log::warn!(
                     "this node does not get the votes on health checks; its own results can drain a group, but not disable or hold one"
                 );

@@ -126,7 +126,9 @@ impl Supervisor {
         let silent = cluster
             .map(|it| it.node().operators().silent_nodes())
             .unwrap_or_default();
-        tally.warnings.extend(self.doubts(&silent));
+        tally
+            .warnings
+            .extend(self.unconfirmed_move_warnings(&silent));
         Ok(tally)
     }
 

@@ -46,7 +46,7 @@ pub(crate) fn problems(
         .map(|it| SourceAddresses::new(config, it).probe(it.freebind));
     lines.extend(sources.filter_map(line).collect::<BTreeSet<_>>());
     match transparent::check(config) {
-        Err(TransparentError::Forbidden { .. }) if !service.has_our_capabilities() => {}
+        Err(TransparentError::Forbidden { .. }) if !service.has_no_extra_capabilities() => {}
         result => lines.extend(line(result)),
     }
     if !config.movable_addresses.is_empty() {
@@ -75,7 +75,7 @@ pub(crate) fn problems(
         lines.extend(line(check_unlocked(&environment.stick_table_save_path)));
         lines.extend(line(check_unlocked(&environment.healthcheck_save_path)));
     }
-    lines.extend(open_secrets(config));
+    lines.extend(world_readable_secrets(config));
     lines.extend(full_disks(config, environment));
     lines.extend(service.as_its_user(|has_its_rights| {
         let mut lines = unusable_files(config, environment, has_its_rights);
@@ -131,7 +131,7 @@ fn unusable_files(
 
 /// Returns a warning for each TLS key file or `peer_secret_file` that all users of this host can
 /// read.
-fn open_secrets(config: &ProcessSettings) -> BTreeSet<String> {
+fn world_readable_secrets(config: &ProcessSettings) -> BTreeSet<String> {
     let groups = config
         .groups
         .iter()

@@ -129,7 +129,7 @@ impl<'a> BoundPorts<'a> {
                 let has_any = sockets.clone().next().is_some();
                 (has_any && sockets.all(|it| !it.is_of_service)).then_some(error)
             }
-            ErrorKind::PermissionDenied if !self.service.has_our_capabilities() => {
+            ErrorKind::PermissionDenied if !self.service.has_no_extra_capabilities() => {
                 is_taken.then(|| Errno::ADDRINUSE.into())
             }
             _ => Some(error),

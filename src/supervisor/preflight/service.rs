@@ -78,7 +78,7 @@ impl Service {
 
     /// Returns whether the service certainly has no capability that this process lacks. A
     /// permission error of this process would then affect the service too.
-    pub fn has_our_capabilities(&self) -> bool {
+    pub fn has_no_extra_capabilities(&self) -> bool {
         let has_none = |set: String| u64::from_str_radix(set.trim(), 16) == Ok(0);
         self.is_started_from_here() || self.value("status", "CapEff:").is_some_and(has_none)
     }
