@@ -147,11 +147,13 @@ impl Trials {
 /// fixed address. A refusal of both connects is a success, so the test also works for UDP servers.
 /// Returns `None` if the server replies to neither, or if a move interferes.
 fn trial(shared: &Shared, from: IpAddr, server: SocketAddr) -> Option<bool> {
+    // Skip the test during a move, or if the address cannot be bound. A new IPv6 address cannot be
+    // bound at first.
     let is_undisturbed =
         || !shared.block.is_on() && shared.held().contains(&from) && !is_gone(from);
     if !is_undisturbed() {
         return None;
-    } // `is_gone` also covers a new IPv6 address, which cannot be bound yet
+    }
 
     let first = connect(Some(from), server);
     if first == Answer::Connection {
