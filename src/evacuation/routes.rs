@@ -117,7 +117,7 @@ impl Trials {
         let servers = servers(shared, &held);
         self.0.retain(|ip, _| servers.contains_key(ip));
         if !held.is_empty() {
-            sources.keep_servers(|ip| servers.contains_key(&ip));
+            sources.prune_trials(|ip| servers.contains_key(&ip));
         }
         let mut due = Vec::from_iter(servers.iter().filter_map(|(ip, server)| {
             let (last, place) = (self.0.get(ip).copied(), place(shared, server));

@@ -142,7 +142,7 @@ impl Group {
 
     /// Returns whether a client's connect to this server port has failed within the last `within`,
     /// even if the server works again now.
-    pub(crate) fn has_had_break(
+    pub(crate) fn has_failed_recently(
         &self,
         (protocol, port): (Protocol, Option<u16>),
         within: Duration,

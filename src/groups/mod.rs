@@ -134,7 +134,7 @@ impl Groups {
     }
 
     /// Returns whether any group of the service lists, in `clients`, a network that contains `ip`.
-    pub(crate) fn reserve_for(&self, service: ServiceId, ip: IpAddr) -> bool {
+    pub(crate) fn has_group_reserved_for(&self, service: ServiceId, ip: IpAddr) -> bool {
         self.has_preferences
             && self
                 .pools_of(service)

@@ -275,7 +275,7 @@ impl Health {
 
     /// Calls `hold` with the group and its status for each group that a check with
     /// `rise = "manual"` has taken out since the last call.
-    pub(crate) fn hold_fallen(&self, mut hold: impl FnMut(GroupId, Status)) {
+    pub(crate) fn give_pending_holds(&self, mut hold: impl FnMut(GroupId, Status)) {
         let falls = self.checks.read().falls();
         for (group, status) in falls {
             hold(group, status);

@@ -75,7 +75,7 @@ impl MovableSources {
 
     /// Drops the results of trial connections to servers for which `is_kept` is false. Also makes
     /// the next `choose` read this host's addresses again. Called before each round of trials.
-    pub fn keep_servers(&self, is_kept: impl Fn(IpAddr) -> bool) {
+    pub fn prune_trials(&self, is_kept: impl Fn(IpAddr) -> bool) {
         let mut known = self.known();
         known.trials.retain(|way, _| is_kept(way.1));
         known.read_at = None;

@@ -159,7 +159,7 @@ impl Generation {
     ) -> bool {
         rule.has_address
             || (!has_message && !rule.is_everybody())
-            || self.groups.reserve_for(service, ip.ip())
+            || self.groups.has_group_reserved_for(service, ip.ip())
     }
 
     fn index_of(&self, service: ServiceId) -> Option<usize> {

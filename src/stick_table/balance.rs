@@ -130,7 +130,7 @@ impl Balancer {
     }
 
     /// Chooses the group that a node without a leader would choose, which normally means by hash.
-    pub fn choose_as_alone<'g>(
+    pub fn choose_without_leader<'g>(
         &self,
         groups: &'g Groups,
         port: Port,
@@ -424,7 +424,7 @@ pub(crate) fn possible_groups<'g>(
     now: Millis,
 ) -> Vec<&'g Group> {
     if policy == Balance::Hash || key.ip.is_everybody() {
-        return Vec::from_iter(Balancer::default().choose_as_alone(groups, port, key, now));
+        return Vec::from_iter(Balancer::default().choose_without_leader(groups, port, key, now));
     }
     let mut possible = with_room(candidates_for(groups, port, key, &[], now));
     possible.sort_by_cached_key(|it| it.label());

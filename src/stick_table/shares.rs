@@ -26,7 +26,7 @@ pub(super) struct Share {
 
 /// Returns the services from which a full table may evict an answered client, to make room for a
 /// new client of `service`. The service to try first comes first.
-pub(super) fn giving_way_to(
+pub(super) fn services_to_evict_from(
     service: ServiceId,
     mut shares: Vec<Share>,
     full: StickTableFull,
@@ -55,7 +55,7 @@ pub(crate) fn can_displace(groups: &Groups, service: ServiceId) -> bool {
         answered,
         unanswered: 0,
     });
-    !giving_way_to(service, shares.collect(), StickTableFull::Refuse).is_empty()
+    !services_to_evict_from(service, shares.collect(), StickTableFull::Refuse).is_empty()
 }
 
 /// Returns the services in descending order of their number of answered clients.
@@ -109,7 +109,7 @@ mod tests {
             (2, Refuse, &[]),
             (9, Refuse, &[2, 1, 0]),
         ] {
-            let found = giving_way_to(
+            let found = services_to_evict_from(
                 ServiceId(service),
                 shares(&[(10, 0), (11, 0), (79, 0)]),
                 full,

@@ -109,7 +109,7 @@ impl Supervisor {
             ));
         }
         let rule = service.client_key(self.environment.key_type);
-        let is_reserved = |ip| generation.groups.reserve_for(service.id, ip);
+        let is_reserved = |ip| generation.groups.has_group_reserved_for(service.id, ip);
         let fits = match (parts.address, parts.message) {
             (_, Some(_)) if rule.message.is_none() => false,
             (Some(address), _) if is_reserved(address.ip()) => true,

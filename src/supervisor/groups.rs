@@ -14,7 +14,7 @@ use log::Level;
 use super::orders::{self, Report};
 use crate::cluster::{GroupLink, Orders, OwnOrder};
 use crate::config::{GroupId, ProcessSettings};
-use crate::groups::discovery::{Discovery, Listing, Server, Sight};
+use crate::groups::discovery::{Discovery, DiscoveryInputs, Listing, Server};
 use crate::groups::saved_groups::{GroupUpdate, Renumbering, SavedGroups, identities_of_name};
 use crate::groups::{Group, GroupRegistry, Groups, HOLD_REASON, Status};
 use crate::proxy::generation::Generation;
@@ -462,14 +462,14 @@ impl GroupManager {
             let counters = groups.get(&server).map(|group| &group.counters);
             counters.is_some_and(|it| !knows_sticks || it.sticks() + it.connections() > 0)
         };
-        let sight = Sight {
+        let inputs = DiscoveryInputs {
             listing: &|host| process.listing(host),
             has_failed: &|server| groups.get(&server).is_some_and(|it| process.has_failed(it)),
             of_others,
             is_in_use: &is_in_use,
             now: process.now(),
         };
-        discovery.update(config, &sight)
+        discovery.update(config, &inputs)
     }
 }
 
@@ -482,7 +482,7 @@ pub(crate) fn discover_at_start(
     now: Millis,
 ) -> Discovery {
     let mut discovery = Discovery::restored(saved.discovered());
-    let sight = Sight {
+    let inputs = DiscoveryInputs {
         listing,
         has_failed: &|_| false,
         of_others: BTreeMap::new(),
@@ -490,8 +490,8 @@ pub(crate) fn discover_at_start(
         now,
     };
     // Update twice, because an update that adds an address never lets another address leave.
-    discovery.update(config, &sight);
-    discovery.update(config, &sight);
+    discovery.update(config, &inputs);
+    discovery.update(config, &inputs);
     *config = discovery.expand(config);
     discovery
 }

@@ -73,7 +73,11 @@ impl Process for RunningProcess<'_> {
             // Also accept a client's recent failed connect, because the outage may have ended
             // before DNS showed the change.
             self.health.has_failed(group.id, &it)
-                || group.has_had_break((it.protocol, it.port), 2 * DISCOVERY_INTERVAL, self.now())
+                || group.has_failed_recently(
+                    (it.protocol, it.port),
+                    2 * DISCOVERY_INTERVAL,
+                    self.now(),
+                )
         })
     }
 

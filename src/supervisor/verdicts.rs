@@ -55,7 +55,7 @@ impl Supervisor {
             clock: self.clock,
         };
         self.health
-            .hold_fallen(|group, status| self.groups.hold(&process, group, status));
+            .give_pending_holds(|group, status| self.groups.hold(&process, group, status));
         self.fail_over_shared_sticks();
     }
 

@@ -66,7 +66,7 @@ struct State {
 
 /// The inputs of one [`Discovery::update`]: DNS answers, other nodes' addresses, usage and check
 /// results.
-pub(crate) struct Sight<'a> {
+pub(crate) struct DiscoveryInputs<'a> {
     pub listing: Listing<'a>,
     /// The addresses that other nodes report. The value is `true` if a node lists the address, and
     /// `false` if the address merely still has sticks.
@@ -88,19 +88,19 @@ impl State {
         }
     }
 
-    fn advance(&mut self, server: Server, may_leave: bool, sight: &Sight<'_>) {
+    fn advance(&mut self, server: Server, may_leave: bool, inputs: &DiscoveryInputs<'_>) {
         if matches!(self.presence, Presence::Last | Presence::Left)
             && self.own != Presence::Listed
-            && (sight.has_failed)(server)
+            && (inputs.has_failed)(server)
         {
             self.own = Presence::Gone;
         }
         if self.own < Presence::Left {
             (self.presence, self.left_at) = (self.own, None);
-        } else if sight.of_others.get(&server) == Some(&true) {
+        } else if inputs.of_others.get(&server) == Some(&true) {
             (self.presence, self.left_at) = (Presence::Listed, None);
         } else if may_leave {
-            if *self.left_at.get_or_insert(sight.now) + UNLISTED_GRACE <= sight.now {
+            if *self.left_at.get_or_insert(inputs.now) + UNLISTED_GRACE <= inputs.now {
                 self.own = Presence::Gone;
             }
             self.presence = self.own;
@@ -123,7 +123,7 @@ impl Discovery {
 
     /// Updates the addresses from the latest DNS answers and the other nodes' reports. Returns
     /// whether the discovered groups have changed.
-    pub fn update(&mut self, config: &ProcessSettings, sight: &Sight<'_>) -> bool {
+    pub fn update(&mut self, config: &ProcessSettings, inputs: &DiscoveryInputs<'_>) -> bool {
         let before: Vec<_> = self.groups().collect();
         let services = config.services.iter();
         let names = services.filter_map(|it| Some((it.id, it.discovered_name()?)));
@@ -133,9 +133,9 @@ impl Discovery {
         let known = self.servers.len();
         self.unanswered.clear();
         for (&service, name) in &names {
-            let answer = (sight.listing)(name).or_else(|| {
+            let answer = (inputs.listing)(name).or_else(|| {
                 self.unanswered.insert(service);
-                let listed = sight
+                let listed = inputs
                     .of_others
                     .iter()
                     .filter(|&(it, &is_listed)| it.0 == service && is_listed);
@@ -148,7 +148,7 @@ impl Discovery {
         // Let no address leave in an update that adds an address, so that new servers come into use
         // before the old servers go.
         let mut may_leave = self.servers.len() == known;
-        for (&server, &is_listed) in &sight.of_others {
+        for (&server, &is_listed) in &inputs.of_others {
             if names.contains_key(&server.0) && !self.servers.contains_key(&server) {
                 // Treat an address that no node lists as `Gone` at once, because this node cannot
                 // tell how long ago it left the name.
@@ -162,15 +162,15 @@ impl Discovery {
             }
         }
         self.servers.retain(|&server, state| {
-            state.advance(server, may_leave, sight);
-            let is_due = state.left_at.is_some_and(|at| at + MIN_DRAIN <= sight.now);
-            !is_due || (sight.is_in_use)(server)
+            state.advance(server, may_leave, inputs);
+            let is_due = state.left_at.is_some_and(|at| at + MIN_DRAIN <= inputs.now);
+            !is_due || (inputs.is_in_use)(server)
         });
         let in_file = config
             .groups
             .iter()
             .filter(|it| it.discovered_ip().is_none());
-        self.fit_into(MAX_GROUPS.saturating_sub(in_file.count()), sight);
+        self.fit_into(MAX_GROUPS.saturating_sub(in_file.count()), inputs);
         !self.groups().eq(before)
     }
 
@@ -196,9 +196,9 @@ impl Discovery {
     /// Limits the addresses with a group to `room`. Addresses that have left their name are dropped
     /// first. Among equal addresses, the service with the most addresses loses some, beginning with
     /// those that have no clients. All nodes of a cluster make the same choice.
-    fn fit_into(&mut self, room: usize, sight: &Sight<'_>) {
+    fn fit_into(&mut self, room: usize, inputs: &DiscoveryInputs<'_>) {
         self.evicted_at
-            .retain(|_, at| sight.now < *at + WARNING_LASTS);
+            .retain(|_, at| inputs.now < *at + WARNING_LASTS);
         self.servers.values_mut().for_each(|it| it.has_group = true);
         if self.servers.len() <= room {
             return;
@@ -206,7 +206,7 @@ impl Discovery {
         let need = |(&server, state): (_, &State)| {
             (
                 state.presence.max(Presence::Last),
-                !(sight.is_in_use)(server),
+                !(inputs.is_in_use)(server),
                 server,
             )
         };
@@ -227,8 +227,8 @@ impl Discovery {
                 continue;
             }
             self.servers.remove(&server);
-            if (sight.is_in_use)(server) {
-                self.evicted_at.insert(server.0, sight.now);
+            if (inputs.is_in_use)(server) {
+                self.evicted_at.insert(server.0, inputs.now);
             }
         }
     }

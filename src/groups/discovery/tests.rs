@@ -25,7 +25,7 @@ impl Node {
         let config = valid("ports = 80\nexpiration = 9\ndiscover = 'a.test'");
         let number = |address| (0..9).find(|&it| ip(it) == address).unwrap();
         let others = self.others.iter();
-        let sight = Sight {
+        let inputs = DiscoveryInputs {
             listing: &|_| Some(answer?.iter().copied().map(ip).collect()),
             of_others: others
                 .map(|&(it, listed)| ((ServiceId::UNNAMED, ip(it)), listed))
@@ -34,9 +34,9 @@ impl Node {
             has_failed: &|(_, address)| self.failed.contains(&number(address)),
             now: Millis(second * 1_000),
         };
-        self.discovery.update(&config, &sight);
-        self.discovery.update(&config, &sight);
-        assert!(!self.discovery.update(&config, &sight), "it has settled");
+        self.discovery.update(&config, &inputs);
+        self.discovery.update(&config, &inputs);
+        assert!(!self.discovery.update(&config, &inputs), "it has settled");
         self.discovery
             .groups()
             .map(|it| (number(it.1), it.2))
@@ -120,7 +120,7 @@ fn at_the_limit_departed_addresses_give_way_and_then_the_largest_service() {
     );
     let mut discovery = Discovery::default();
     let mut look = |second: u64, large: std::ops::Range<u32>| {
-        let sight = Sight {
+        let inputs = DiscoveryInputs {
             listing: &|name| {
                 Some(
                     if name == "large.test" {
@@ -137,8 +137,8 @@ fn at_the_limit_departed_addresses_give_way_and_then_the_largest_service() {
             has_failed: &|_| false,
             now: Millis(second * 1_000),
         };
-        discovery.update(&config, &sight);
-        discovery.update(&config, &sight);
+        discovery.update(&config, &inputs);
+        discovery.update(&config, &inputs);
         let count = |(name, presence)| {
             discovery
                 .groups()

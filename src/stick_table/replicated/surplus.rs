@@ -48,7 +48,7 @@ impl TableState {
         if self.rules < SHARES {
             return Vec::from_iter((full == StickTableFull::Evict).then_some(EvictionScope::All));
         }
-        let services = shares::giving_way_to(service, self.entries.orders.shares(), full);
+        let services = shares::services_to_evict_from(service, self.entries.orders.shares(), full);
         services.into_iter().map(EvictionScope::Service).collect()
     }
 

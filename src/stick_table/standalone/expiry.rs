@@ -12,7 +12,7 @@ use std::time::Duration;
 use crate::config::{ServiceId, StickTableFull};
 use crate::groups::StickId;
 use crate::stick_table::Visits;
-use crate::stick_table::shares::{Share, giving_way_to, unanswered_surplus};
+use crate::stick_table::shares::{Share, services_to_evict_from, unanswered_surplus};
 use crate::stick_table::store::{SHARDS, SLOTS_PER_LOCK};
 use crate::util::clock::Millis;
 
@@ -109,7 +109,8 @@ impl Table {
         if !visits.is_answered() {
             let is_refused = settings.full == StickTableFull::Refuse
                 && self.answered.load(Ordering::Relaxed) >= settings.max_entries
-                && giving_way_to(service, self.summaries.shares(), settings.full).is_empty();
+                && services_to_evict_from(service, self.summaries.shares(), settings.full)
+                    .is_empty();
             if is_refused {
                 let has_room = Visits::ANSWERED.into_iter().any(remove_expired);
                 self.unanswered
@@ -148,7 +149,7 @@ impl Table {
     /// whether a stick was removed. The `answered` count is not decremented, because the caller
     /// takes the freed place.
     ///
-    /// Expired sticks are removed first. Otherwise `giving_way_to` chooses a service, which loses
+    /// Expired sticks are removed first. Otherwise `services_to_evict_from` chooses a service, which loses
     /// its least recently active stick of the lowest [`Visits`] rank.
     fn evict_answered(
         &self,
@@ -162,7 +163,7 @@ impl Table {
             lists.any(|visits| self.take_oldest((service, visits), now, expiration))
         };
         let (giving_way, expirations) = (
-            giving_way_to(service, shares, settings.full),
+            services_to_evict_from(service, shares, settings.full),
             self.expirations(),
         );
         let mut concerned = giving_way

@@ -135,7 +135,8 @@ impl Lookups {
             if replica.roles.load().claiming.is_empty() || replica.version() < HASHED_STICK_IDS {
                 self.balancer.choose_with(balance, groups, at, key, now)?
             } else {
-                self.balancer.choose_as_alone(groups, at.0, key, now)?
+                self.balancer
+                    .choose_without_leader(groups, at.0, key, now)?
             };
         group.counters.sticks.fetch_add(1, Ordering::Relaxed);
         Some(Proposed {
