@@ -305,11 +305,10 @@ fn results_of_removed_checks_are_ignored() {
     let mut running = Running::start(&groups(&[(1, &check(1, "fall = 1"))]));
     let gone = running.keys(1);
     running.reload(&groups(&[(1, "")]));
-    for key in gone {
+    for &key in &gone {
         assert_eq!(running.note(key, false), None);
     }
     // A check that is added again gets new target keys, because keys are never reused.
-    let gone = running.keys(1);
     running.reload(&groups(&[(1, &check(1, "fall = 1"))]));
     assert!(running.keys(1).iter().all(|key| !gone.contains(key)));
 }
