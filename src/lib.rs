@@ -39,8 +39,9 @@ pub mod util; // clock, counters, files
 #[cfg(test)]
 mod simulation; // tests that run whole clusters in one thread
 
-// Public items of released versions that the program no longer uses. Unit tests are built without
-// this module, so new code that uses one of these items fails to compile in tests.
+// Items that released versions of this library exported. They are kept for compatibility, although
+// the program no longer uses them. Unit tests are built without this module, so new code that uses
+// one of these items fails to compile in tests.
 #[cfg(not(test))]
 mod released;
 

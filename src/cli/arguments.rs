@@ -105,13 +105,13 @@ pub struct Arguments {
     #[arg(long, short, value_name = "PATH", global = true, value_hint = ValueHint::FilePath)]
     pub config: Option<PathBuf>,
 
-    /// Folder for all files that the process writes, created if it is missing. Commands use it to
-    /// find the process. Replaces TCPFFEE_STATE_DIR
+    /// Default folder for the files that the process writes, created if it is missing. Commands use
+    /// it to find the process. Replaces TCPFFEE_STATE_DIR
     #[arg(long, short, value_name = "DIR", global = true, value_hint = ValueHint::DirPath)]
     state: Option<PathBuf>,
 
-    /// Choose one of several instances on this machine: tcpffee@NAME, which has
-    /// /etc/tcpffee/NAME.toml and its own state
+    /// Choose one of several tcpffee instances on this machine. The instance tcpffee@NAME reads
+    /// /etc/tcpffee/NAME.toml and has its own state folder
     #[arg(long, short, value_name = "NAME", global = true, value_hint = ValueHint::Other)]
     name: Option<Instance>,
 

@@ -51,8 +51,8 @@ pub fn check(state: &StateDir, config_path: Option<&Path>) -> ExitCode {
     let config = loaded.config.clone();
     let generation = Generation::new(1, config, &registry, &all_up, &|_| Vec::new());
     warnings.extend(generation.warnings());
-    // Add warnings from a comparison with the groups that the last run saved, if this user may read
-    // that file.
+    // Warn about differences from the groups that the last run saved next to its stick table. This
+    // is skipped if this user may not read the saved file.
     let saved = SavedGroups::read(&environment.stick_table_save_path);
     warnings.extend_from_slice(saved.update_for(&loaded.config).warnings());
     // Report problems with this host only as warnings, because the file may be meant for another

@@ -68,7 +68,8 @@ impl RunningProcess {
     }
 
     /// Inserts the user's `--name` or `--state` option into every `tcpffee` command that `text`
-    /// suggests. Without the option, a copied command would act on the main instance.
+    /// suggests. Without the option, a copied command would reach the default tcpffee process
+    /// instead of the selected one.
     pub fn with_options(&self, text: &str) -> String {
         self.options
             .as_ref()
@@ -94,8 +95,8 @@ impl RunningProcess {
         let (mut lines, mut exit) = (self.lines(&response), response.exit);
         if response.text.starts_with(UNKNOWN_COMMAND) {
             if is_upgrade {
-                // Drop the old process's error text, which would only alarm the operator. This
-                // failure is expected once, when upgrading from a version without `upgrade`.
+                // The running process is a version that has no `upgrade` command, so it needs a
+                // restart. Drop its "unknown command" error, which would only alarm the operator.
                 lines.clear();
                 exit = Exit::NeedsRestart as u8;
             }

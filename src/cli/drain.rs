@@ -32,7 +32,7 @@ pub struct Drain {
     /// The group's id, or its name
     #[arg(required_unless_present = "host", default_value = "", hide_default_value = true, value_hint = ValueHint::Other)]
     group: String,
-    /// Instead of GROUP: all groups with a target on this machine, in all services
+    /// Instead of GROUP: all groups with a target on the given machine, in all services
     #[arg(long, value_name = "ADDRESS", conflicts_with = "group", value_hint = ValueHint::Hostname)]
     host: Option<String>,
     /// Keep the group drained through reloads and restarts, until `tcpffee enable`

@@ -11,8 +11,9 @@ use super::pages::cell;
 use crate::config::StateDir;
 use crate::control::command::{Command, ExplainQuery};
 
-/// Up to this many services, `explain` prints the details of every service. With more, a service
-/// gets only its title line if the client has not used it and would be served.
+/// The maximum number of services for which `explain` always prints all details. If there are more
+/// services, `explain` prints only a title line for each unremarkable service: one that would serve
+/// the client, and has no stick, connection or failure of that client.
 const FEW_SERVICES: usize = 3;
 
 pub(super) fn explain(state: &StateDir, query: ExplainQuery, json: bool) -> ExitCode {
@@ -110,7 +111,7 @@ fn stick(stick: &Value) -> String {
     )
 }
 
-/// Formats the route of a session as client, listened port and target:
+/// Formats the route of a session as client, listening port and target:
 /// `192.0.2.7:51000 -> 5280/tcp -> 10.0.0.11:5280`.
 fn route(session: &Value) -> String {
     let target = session["target"]

@@ -1,5 +1,5 @@
-//! Commands that need preparation before they are sent to the running process: `reload --dry-run`
-//! reads the file, and `--host` is expanded into that host's groups.
+//! Commands that need preparation before they are sent to the running process. `reload --dry-run`
+//! reads the file given by `--config`, and `--host` is expanded into that host's groups.
 
 use std::net::ToSocketAddrs;
 use std::path::Path;
@@ -13,7 +13,8 @@ use crate::control::command::Command;
 use crate::control::order::{Draft, Order};
 
 /// Prints what a reload would change. If `file` is given, its text is sent with the command,
-/// because the running process may not be allowed to read the file.
+/// because the running process may not be allowed to read the file. If no process is running,
+/// `file` is only checked, as by `tcpffee check`.
 pub(super) fn preview_reload(state: &StateDir, file: Option<&Path>) -> ExitCode {
     if file.is_some() && !RunningProcess::new(state).may_be_running() {
         print("no process runs, so the file is checked as for a start");
@@ -41,8 +42,8 @@ pub(super) fn preview_reload(state: &StateDir, file: Option<&Path>) -> ExitCode 
     }
 }
 
-/// Sends a drain, disable or enable order for `group`, or for every group of `host` if a host is
-/// given. Returns the groups for which an order was sent.
+/// Sends a drain, disable or enable command for `group`, or for every group of `host` if a host is
+/// given. Returns the groups for which a command was sent.
 pub(super) fn order_groups(
     process: &RunningProcess,
     (group, host): (&str, Option<&str>),

@@ -44,8 +44,9 @@ pub(super) fn run(
     Ok(started?.map_or(0, |it| it.serve(receiver)).into())
 }
 
-/// Reads the configuration file and launches the supervisor. Returns `None` if a stop order arrives
-/// while the start still waits for the peers' host names.
+/// Reads the configuration file and launches the supervisor. The start may first have to wait until
+/// the host name in one of the `[[peers]]` resolves to this host. Returns `None` if the process is
+/// told to stop during that wait.
 fn start_from_file(
     config_path: Option<PathBuf>,
     state: &StateDir,
@@ -92,20 +93,20 @@ fn start_from_file(
         .map_err(|error| Failure::from(error).with_all_unwritable(&environment, has_peers))
 }
 
-/// The state of a start that waits until the host name of one of the `[[peers]]` resolves to this
-/// host.
+/// The state of a wait at startup. A node that finds its own `[[peers]]` entry by host name must
+/// wait until one of the names resolves to this host.
 #[derive(Default)]
 struct NameWait {
     has_begun: bool,
     is_stopped: bool,
-    /// The PID file, held during the wait so that commands can find the process. If it cannot be
-    /// acquired, the later start reports the error.
+    /// The PID file, locked during the wait so that commands can find the process. A failure to
+    /// lock it is ignored here, because the rest of the startup tries again and reports the error.
     pid_file: Option<PidFile>,
 }
 
 impl NameWait {
-    /// Waits for `pause` before the next host name lookup. Returns `false` if a stop order arrives
-    /// meanwhile.
+    /// Waits for `pause` before the next host name lookup. Returns `false` if the process is told
+    /// to stop meanwhile.
     fn pause(
         &mut self,
         why: &NodeIdError,
@@ -144,7 +145,7 @@ pub(super) fn demo(service_manager: &ServiceManager) -> Result<ExitCode, Failure
     Ok(supervisor.serve(orders.receiver).into())
 }
 
-/// The queue that carries orders, such as reload and stop, to the supervisor.
+/// The queue that carries commands, such as reload and stop, to the supervisor.
 struct OrderQueue {
     sender: Sender<PendingOrder>,
     receiver: Receiver<PendingOrder>,
@@ -235,8 +236,9 @@ pub(super) enum Failure {
 }
 
 impl Failure {
-    /// If this failure concerns a state file, replaces it by a failure that lists every file that
-    /// cannot be written. Other failures are returned unchanged.
+    /// If this failure concerns one of the files that the process writes, checks all those files
+    /// and returns a failure that lists every unwritable one. Otherwise, or if all are writable,
+    /// returns this failure unchanged.
     fn with_all_unwritable(self, environment: &Environment, has_peers: bool) -> Failure {
         let is_of_files = matches!(
             self,

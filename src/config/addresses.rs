@@ -261,7 +261,7 @@ impl TargetAddr {
         target
     }
 
-    /// Returns the target's host as text if the target's port equals the listened `port`, and
+    /// Returns the target's host as text if the target's port equals the listening port `port`, and
     /// otherwise `None`. For a Unix socket, which has no port, always returns `unix:/path`.
     pub fn host_for(&self, port: u16) -> Option<String> {
         match self {

@@ -33,10 +33,11 @@ pub(crate) fn tls_algorithms() -> CryptoProvider {
     rustls::crypto::ring::default_provider()
 }
 
-/// The contents of a CA file. Displays as `2 certificates, checksum 1c291ca3`.
+/// The trusted certificates from a CA file or from the system's trust store. Displays as
+/// `2 certificates, checksum 1c291ca3`.
 #[derive(Debug)]
 pub struct Authorities {
-    /// All certificates in the CA file.
+    /// All certificates that were read, including unusable ones.
     pub certificates: Vec<CertificateDer<'static>>,
     /// The certificates that are usable as trust anchors. There is at least one.
     pub roots: RootCertStore,
@@ -147,8 +148,9 @@ fn authorities_in(path: &Path) -> Result<Authorities, String> {
 }
 
 fn system_authorities(key_prefix: &str) -> Result<Authorities, String> {
-    // Read `SSL_CERT_FILE` here first, because `rustls_native_certs` would skip a certificate after
-    // a byte-order mark, and would block on a pipe.
+    // Read `SSL_CERT_FILE` with our own parser first, although `rustls_native_certs` reads it too.
+    // That crate would skip a certificate that follows a byte-order mark. It would also block if
+    // the path is a pipe, which our parser rejects.
     let named = std::env::var_os("SSL_CERT_FILE").filter(|path| !path.is_empty());
     let named = named.map(|path| certificates_in(Path::new(&path)));
     let mut certificates = named

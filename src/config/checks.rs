@@ -20,7 +20,9 @@ use super::table::{Entry, Table};
 /// addresses.
 pub(super) fn check(top: &Table<'_>, config: &ProcessSettings) {
     if !config.top_level().has_ports() {
-        networks(top, config.top_level()); // `check_service` does this if the top level has ports
+        // Run these two checks here if the top level has no ports, because `check_service` runs
+        // only for services with ports.
+        networks(top, config.top_level());
         expiration(top, config, config.top_level());
     }
     elections(top, config);

@@ -64,14 +64,15 @@ choice!(
 
 choice!(
     /// The `stick_table_full` setting: what happens to a new client when the stick table is full.
-    /// In a cluster, the smallest value (`Refuse`) applies if no value has a majority. `Refuse`
-    /// also applies until the nodes have agreed on a value.
+    ///
+    /// A cluster uses the value that a majority of its nodes has configured, and keeps its current
+    /// value if there is no majority. It starts with `Refuse` until the nodes agree.
     #[derive(Default, PartialOrd, Ord)]
     StickTableFull {
-        /// The connections of new clients are reset.
+        /// While the stick table is full, the connections of new clients are reset.
         #[default]
         Refuse = "refuse",
-        /// A stick without open connections is evicted to make room.
+        /// If the stick table is full, a stick without open connections is evicted to make room.
         Evict = "evict",
     }
 );
@@ -82,9 +83,11 @@ choice!(
     #[cfg_attr(test, derive(utoipa::ToSchema))]
     #[serde(rename_all = "lowercase")]
     NoQuorum {
-        /// New clients get a group by rendezvous hash.
+        /// Without a leader, the node keeps serving, and chooses the group for a new client by a
+        /// hash.
         Assign = "assign",
-        /// New connections of all clients are reset.
+        /// Without a leader, the node resets all new connections, even those of clients with a
+        /// stick.
         Refuse = "refuse",
     }
 );
@@ -104,11 +107,11 @@ choice!(
     /// The `fall_action` setting: the status that a group gets while one of its health checks is
     /// failing.
     FallAction {
-        /// The group takes no new clients.
+        /// While the check fails, the group keeps its clients but takes no new clients.
         Draining = "Draining",
-        /// The group serves no clients.
+        /// While the check fails, the group serves no clients.
         Disabled = "Disabled",
-        /// The group stays Up. The check's result is only displayed.
+        /// The group stays Up even if the check fails. The check's result is only displayed.
         Up = "Up",
     }
 );
@@ -160,7 +163,7 @@ impl Protocol {
         }
     }
 
-    /// Returns the name of the setting that lists the listened ports of this protocol.
+    /// Returns the name of the setting that lists the listening ports of this protocol.
     pub(super) fn ports_key(self) -> &'static str {
         match self {
             Protocol::Tcp => "ports",
@@ -172,9 +175,9 @@ impl Protocol {
 choice!(
     /// The `send_proxy_udp` setting: which UDP datagrams begin with a PROXY protocol header.
     UdpHeader {
-        /// Only the first datagram of a session has the header.
+        /// Only the first datagram of a UDP session has the PROXY protocol header.
         First = "first",
-        /// Every datagram has the header.
+        /// Every datagram of a UDP session has the PROXY protocol header.
         Every = "every",
     }
 );
@@ -215,10 +218,11 @@ impl Show for Option<ProxyHeader> {
 /// The `send_proxy` setting of a health check: which PROXY protocol header the check sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CheckHeader {
-    /// The setting is absent. The check sends the same header as the group's connections. A check
-    /// with its own `port` sends no header, because a different program listens there.
+    /// The check has no `send_proxy` setting, so it sends the same PROXY protocol header as the
+    /// group's connections. If the check has its own `port`, it sends no header, because a
+    /// different program may listen there.
     AsConnections,
-    /// The setting is present, and gives the header version. `None` means `"off"`.
+    /// The check's own `send_proxy` setting gives the header version. `None` means `"off"`.
     Given(Option<ProxyHeader>),
 }
 

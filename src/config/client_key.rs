@@ -17,7 +17,8 @@ use super::key_type::KeyType;
 use super::table::Entry;
 use super::value::{Show, Value};
 
-/// The memory limit for each compiled form of a key's regular expression.
+/// The memory limit for compiling the regular expression in a `key` setting. It applies to the NFA
+/// and to the DFA separately.
 const MAX_REGEX_BYTES: usize = 1 << 20;
 
 /// The `key` setting of a service: what identifies a client.
@@ -34,8 +35,8 @@ pub struct ClientKey {
 pub enum MessagePart {
     /// A fixed range of bytes of the first message.
     Slice(Range<usize>),
-    /// The first capture group of the expression's first match, or the whole match if there is no
-    /// such group.
+    /// The part that a regular expression finds: the first capture group of its first match, or the
+    /// whole match if the expression has no capture group.
     Regex(Arc<KeyRegex>),
     /// The server name (SNI) in a TLS ClientHello.
     TlsServerName,
@@ -147,8 +148,9 @@ impl ClientKey {
         !self.has_address && self.message == Some(MessagePart::TlsServerName)
     }
 
-    /// Returns the `KeyType` under which these keys are stored and compared between nodes. A key
-    /// from a protocol field or a regular expression is treated as a slice of maximum length.
+    /// Returns the `KeyType` under which these client keys are stored and compared between nodes.
+    /// `KeyType` has no variant for protocol fields or regular expressions, so such a key is
+    /// represented as the longest possible byte range of the first message.
     pub(super) fn key_type(&self) -> KeyType {
         let Range { start, end } = match &self.message {
             None if self.has_address => return KeyType::Ip,
@@ -293,8 +295,8 @@ impl Show for ClientKey {
 pub enum ClientPattern {
     /// Matches clients whose address is in this network.
     Network(IpNetwork),
-    /// Matches clients whose first message has this key. A `*` at the start or end matches any
-    /// text.
+    /// Matches clients by the key that is read from their first message, such as a TLS server name.
+    /// A `*` at the start or end of the pattern matches any text.
     Key(String),
 }
 
@@ -304,7 +306,7 @@ pub enum ClientPattern {
 pub(crate) enum Closeness {
     /// A network matched. The value is its prefix length.
     Network(u8),
-    /// A key pattern with `*` matched. The value is the pattern's length.
+    /// A pattern with `*` matched the client's key. The value is the pattern's length.
     Wildcard(usize),
     Key,
 }

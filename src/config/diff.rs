@@ -168,8 +168,8 @@ pub(crate) fn changes(old: &ProcessSettings, new: &ProcessSettings) -> Changes {
     let ports = Protocol::ALL.map(Protocol::ports_key);
     changes.compare(top_settings(old, &ports), top_settings(new, &ports));
     if old.raft_bind_addr != new.raft_bind_addr {
-        // Do not list the four Raft sockets as separate changes, because their addresses default to
-        // `raft_bind_addr`.
+        // `raft_bind_addr` has changed, which also changes the four Raft sockets that default to
+        // it. Report only the one change, and leave out the sockets.
         let sockets = new.raft_sockets.with_keys();
         let is_socket = |change: &Change| sockets.iter().any(|(key, _)| change.key == *key);
         changes.needs_restart.retain(|change| !is_socket(change));
@@ -211,8 +211,9 @@ impl Changes {
             debug_assert_eq!(old.path, new.path, "both sides list the same keys");
             if old.value != new.value {
                 let takes_effect = old.key.takes_effect;
-                // Show a default only up to its first semicolon. The rest is an explanation that
-                // would obscure the change.
+                // An unset key is shown as a description of its default. Cut that description at
+                // its first semicolon, because the rest is an explanation that would obscure the
+                // change.
                 let [from, to] = [&old, &new].map(|it| match it.shown.split_once("; ") {
                     Some((default, _)) if it.value.is_none() => default.to_owned(),
                     _ => it.shown.clone(),
@@ -260,8 +261,8 @@ impl Changes {
         };
         add(&old_ports - &new_ports, |ports| [Some(ports), None]);
         add(&new_ports - &old_ports, |ports| [None, Some(ports)]);
-        // Also report ports that move into or out of a range. This matters because health checks
-        // probe the separately listed ports instead of the ranges.
+        // Also report ports that move into or out of a range. This matters because health checks by
+        // default test only the individually listed ports, if there are any.
         let in_both = &old_ports & &new_ports;
         let (old_singles, new_singles) =
             (old.single_ports_of(protocol), new.single_ports_of(protocol));
@@ -399,7 +400,7 @@ impl Changes {
     }
 
     /// Records a change if a group's targets differ. Only ports that both configurations listen on
-    /// are compared, so adding or removing a listened port is not reported for every group.
+    /// are compared, so adding or removing a listening port is not reported for every group.
     fn portmap(&mut self, group: &str, old: &GroupSettings, new: &GroupSettings) {
         if (&old.targets, &old.udp_targets) == (&new.targets, &new.udp_targets) {
             return;
@@ -453,8 +454,9 @@ mod tests {
 
     use crate::config::{Environment, read_text};
 
-    /// Returns the changes between two configurations. Each is given as one extra line for the top
-    /// level and one for the service `a`.
+    /// Returns the changes between an old and a new test configuration. Each element of `files`
+    /// holds the extra lines of one configuration: a line for the top level, and a line for the
+    /// service `a`.
     fn changed(files: [(&str, &str); 2]) -> Vec<String> {
         let [old, new] = files.map(|(top, own)| {
             let text = format!("{top}\n[services.a]\nports = [1]\nservers = ['192.0.2.1']\n{own}");

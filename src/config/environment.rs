@@ -20,7 +20,8 @@ use super::variables::{
 pub use super::state_dir::Instance;
 pub use super::variables::{VARIABLES, Variable};
 
-/// The largest byte offset at which a key's slice of the first message may end.
+/// The limit for a client key that is a byte range of the client's first message. The range must
+/// end at or before this offset.
 pub const MAX_SLICE_END: usize = 4096;
 
 /// The file that sets the environment variables of the systemd service.
@@ -50,14 +51,16 @@ pub struct Environment {
     pub stick_table_save_path: PathBuf,
     /// The directory for the Raft logs and snapshots (`TCPFFEE_RAFT_PATH`).
     pub raft_path: PathBuf,
-    /// This node's id among the `[[peers]]` (`TCPFFEE_MAC_ADDRESS`), if it is set.
+    /// This node's id among the `[[peers]]`, from `TCPFFEE_MAC_ADDRESS`. It is also set at startup
+    /// if the node finds its own entry by `host`.
     pub mac_address: Option<MacAddress>,
-    /// What identifies a client: `TCPFFEE_KEY_TYPE`, with the bounds of its slice.
+    /// What identifies a client (`TCPFFEE_KEY_TYPE`). It applies only to the top level of the
+    /// configuration file, and only if the top level has no `key`.
     pub key_type: KeyType,
     /// The log filter (`RUST_LOG`). Its syntax has not been validated.
     pub rust_log: Option<String>,
-    /// Warnings about the environment variables. [`super::load`] lists them before the warnings
-    /// about the file.
+    /// Warnings about the environment variables. When a configuration is loaded, they are listed
+    /// before the warnings about the file.
     pub warnings: Vec<Problem>,
 }
 
@@ -123,9 +126,9 @@ impl Environment {
     }
 }
 
-/// Returns the paths at which a running process may have its PID file, in the order to try them. No
-/// other variable is validated, so an unrelated bad value cannot keep a command from finding the
-/// process.
+/// Returns the paths at which a running process may have its PID file, in the order to try them.
+/// Only the variables that determine this path are read, so a bad value in another variable cannot
+/// keep a command from finding the process.
 pub fn running_pid_paths_from(
     vars: impl Fn(&str) -> Option<OsString>,
     file: &Path,
@@ -137,8 +140,8 @@ pub fn running_pid_paths_from(
     if let Some((path, _)) = file.get(PID_PATH.name).filter(|(path, _)| !path.is_empty()) {
         return vec![path.into()];
     }
-    // Try the usual paths after the state folder. The systemd unit sets its own PID path, which
-    // overrides a state folder from the defaults file.
+    // If the defaults file sets a state folder, try that folder first. Always try the usual paths
+    // too, because the systemd unit sets its own PID path, which overrides the state folder.
     let in_state_dir = lookup(&PID_PATH, |name| file.get(name)).map(|(path, _)| path.into());
     let usual = [SERVICE_PID_PATH, PID_PATH.default].map(PathBuf::from);
     in_state_dir.into_iter().chain(usual).collect()
@@ -169,7 +172,7 @@ pub(super) struct Sources<'v> {
     /// The defaults file of the systemd service, such as `/etc/default/tcpffee`. `tcpffee run` does
     /// not read it.
     pub file: Option<DefaultsFile>,
-    /// The instance selected by `--name`, which has its own default paths.
+    /// The named tcpffee instance that `--name` selects. An instance has its own default paths.
     pub instance: Option<&'v Instance>,
 }
 

@@ -32,9 +32,11 @@ pub(super) fn warn_of_same_name(
     paths.entry(name.clone()).or_insert(path);
 }
 
-/// Warns if an earlier group of the service has the same server, and either only one of the two is
-/// drained or disabled, or one comes from `servers`. `places` maps a group's first and last target
-/// to its index in `earlier`.
+/// Warns if the service seems to list the same server twice by mistake. That is assumed if only one
+/// of the two groups is drained or disabled, or if one of them comes from `servers`. Groups that
+/// are reserved for different `clients` are not reported.
+///
+/// `places` maps the first and last target of each group to the group's index in `earlier`.
 pub(super) fn warn_of_same_server(
     entry: &Entry<'_>,
     group: &GroupSettings,
@@ -293,7 +295,7 @@ fn unused_tls_keys(table: &Table<'_>, tls: &TlsCheck) {
     }
 }
 
-/// Warns if a health check would probe every port of a range. A single closed port would then take
+/// Warns if a health check would test every port of a range. A single closed port would then take
 /// the group out of service.
 fn warn_of_checked_range(entry: &Entry<'_>, group: &GroupSettings, protocol: Protocol) {
     let targets = group.targets_of(protocol);

@@ -34,8 +34,8 @@ impl std::fmt::Display for GroupId {
 /// The way in which the configuration file defines a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Origin {
-    /// A table `[groups.N]` at the top level. Groups of any other origin get an id that is a hash
-    /// of their service and name.
+    /// A table `[groups.N]` at the top level, where the number N is the group's id. All other
+    /// groups get an id that is a hash of their service and name.
     Numbered,
     Named,
     /// An entry of the `servers` list.
@@ -64,14 +64,15 @@ pub(crate) enum Origin {
 pub(crate) enum Presence {
     #[default]
     Listed,
-    /// The DNS name resolves to no address at all. This address was in the last non-empty answer,
-    /// and its server has not failed since.
+    /// The DNS name in `discover` resolves to no address at all. The group stays in use, because
+    /// its address was in the last non-empty answer and its server has not failed since.
     Last,
-    /// The address was recently removed from the DNS name. The group keeps its existing clients.
+    /// The DNS name in `discover` recently stopped resolving to the group's address. The group
+    /// keeps its existing clients.
     Left,
-    /// The address was removed from the DNS name some time ago, or its server has since failed.
-    /// Another application may have the address by now, so only clients with an open connection
-    /// stay.
+    /// The DNS name in `discover` no longer resolves to the group's address, and either some time
+    /// has passed or the server has failed since. Another application may have the address by now,
+    /// so the group keeps only the clients with an open connection.
     Gone,
 }
 
@@ -85,7 +86,8 @@ impl BackupRank {
         self.0 > 0
     }
 
-    /// Returns 0 if `is_backup` is false. Otherwise returns this rank, raised to at least 1.
+    /// Returns this rank, adjusted to agree with `is_backup`: 0 for a main group, and at least 1
+    /// for a backup.
     pub fn with_backup(self, is_backup: bool) -> BackupRank {
         BackupRank(if is_backup { self.0.max(1) } else { 0 })
     }
@@ -121,7 +123,7 @@ settings! {
         /// The group's targets: one host or Unix socket for all ports, or a target for each port or
         /// range, see docs/SERVERS.md.
         ///
-        /// With a single host, each listened port goes to the same port number on that host;
+        /// With a single host, each listening port goes to the same port number on that host;
         /// `"host:port"` suits a service with a single port. In a table, a range maps to a host, to
         /// one port or to a range of the same length: `30000-30099 = "192.0.2.20:40000-40099"`.
         /// `"udp/5060"` or `"tcp/6000-6099"` overrides a line for one protocol. Ports that are left
@@ -149,9 +151,9 @@ settings! {
         /// Time over which the group's share of new clients rises to `weight`, after the group has
         /// recovered or a reload has added it.
         ///
-        /// The share rises evenly from a hundredth, with any `balance`. In a cluster, each node
-        /// measures the time from when it saw the group Up. A node that has just started, or has no
-        /// leader, gives the full share at once.
+        /// The share starts at 1% of `weight` and rises evenly, with any `balance`. In a cluster,
+        /// each node measures the time from when it saw the group Up. A node that has just started,
+        /// or has no leader, gives the full share at once.
         slow_start: Option<Duration> = seconds(1, DAY_MS), Unset("none"), "60", Live, scope Inherited;
         /// What happens to open connections when the group becomes Disabled.
         ///
@@ -183,8 +185,8 @@ settings! {
         /// were written for nginx may need `"first"`.
         udp_header as "send_proxy_udp": Option<UdpHeader> =
             Choice(UdpHeader::WORDS), Unset("`\"first\"`, with a warning"), r#""every""#, NewConnections, scope Inherited;
-        /// Reserve the group for clients with these networks and keys. Those clients go to the
-        /// group while it is Up.
+        /// Reserve the group for the clients that match one of these networks or keys. Those
+        /// clients go to the group while it is Up.
         ///
         /// A key may begin or end with `*`. With `key = "tls-server-name"` this routes by host
         /// name. If several entries match a client, the most specific one wins.
@@ -197,13 +199,14 @@ settings! {
         id: GroupId = place.0;
         /// The way in which the configuration file defines the group.
         origin: Origin = place.1;
-        /// The group's byte offset in the file if its service has `key = "everybody"`, where the
-        /// order of groups matters. Otherwise 0.
+        /// The group's byte offset in the file if its service has `key = "everybody"`, and
+        /// otherwise 0. Such a service uses one group at a time, and prefers those that come
+        /// earlier in the file.
         position: usize = 0;
         /// The settings of the service that the group belongs to.
         service: Arc<ServiceSettings> = Arc::clone(service);
-        /// The target for each listened UDP port, which is never a Unix socket. The TCP targets are
-        /// in `targets`.
+        /// The target for each listening UDP port. A UDP target is never a Unix socket. The TCP
+        /// targets are in `targets`.
         udp_targets: PortTargets = portmap.udp;
         /// The group's health checks in file order, starting with those of its service.
         healthchecks: Vec<HealthCheck> = checks;
@@ -211,7 +214,7 @@ settings! {
 }
 
 impl GroupSettings {
-    /// Returns the group's target for each listened port of `protocol`.
+    /// Returns the group's target for each listening port of `protocol`.
     pub fn targets_of(&self, protocol: Protocol) -> &PortTargets {
         match protocol {
             Protocol::Tcp => &self.targets,
@@ -250,12 +253,13 @@ impl GroupSettings {
         }
     }
 
-    /// Returns an extra health check for a discovered server that DNS no longer lists, so that an
-    /// outage is noticed whatever checks the file has. Returns `None` for other groups, and once
-    /// the server is `Gone`.
+    /// Returns an extra health check for a discovered server that DNS no longer lists. The check
+    /// detects when the server goes away, even if the file configures no checks. Returns `None` for
+    /// other groups, and once the server is `Gone`.
     ///
-    /// The check probes only one port, because other ports may be closed at times. It uses a target
-    /// port that a configured check names, or else the first port.
+    /// The check tests only one port, because other ports may be closed at times. It uses the
+    /// `port` of a configured check if a target has that port, or else the group's first target
+    /// port.
     pub fn watch_check(&self) -> Option<HealthCheck> {
         if !matches!(self.presence(), Presence::Last | Presence::Left) {
             return None;

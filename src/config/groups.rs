@@ -148,7 +148,8 @@ impl GroupReader {
         Some(group)
     }
 
-    /// Returns the groups read so far for `service`, and its template group if it has `discover`.
+    /// Returns the groups read so far for `service`. If the service has `discover`, the result
+    /// includes the template from which its discovered groups are copied.
     pub fn of(&self, service: ServiceId) -> Vec<&GroupSettings> {
         let all = self.groups.iter().chain(&self.models);
         all.filter(|group| group.service.id == service).collect()
@@ -248,8 +249,8 @@ fn of_table<'a>(
     })
 }
 
-/// Returns the definition of a group that has no table, only an address in `servers` or `discover`.
-/// The group takes all other settings from its service.
+/// Returns the definition of a group that is given only as an entry of `servers` or `discover`,
+/// without a `[groups.NAME]` table. The group takes all other settings from its service.
 fn of_entry<'a>(
     entry: Entry<'a>,
     origin: Origin,
@@ -332,8 +333,8 @@ impl GroupSettings {
 /// the same on all nodes.
 const FIRST_DERIVED_ID: u32 = 1 << 31;
 
-/// Returns the candidate ids for a group whose name has this hash, in the order to try them.
-/// `u32::MAX` is left out, because it marks a removed group.
+/// Returns the candidate ids for a group whose name has this hash. The caller takes the first id
+/// that is free. `u32::MAX` is left out, because it marks a removed group.
 pub(crate) fn derived_ids(hash: u64) -> impl Iterator<Item = u32> {
     let ids = FIRST_DERIVED_ID..u32::MAX;
     let first = ids.start + (hash % u64::from(ids.end - ids.start)) as u32;

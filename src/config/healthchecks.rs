@@ -72,8 +72,8 @@ settings! {
         steps: Vec<Step> =
             other("array", "up to 32 tables, each with one of the keys send, expect and expect_regex"),
             Empty("[]", "none"), r#"[{ send = "ping" }, { expect = "pong" }]"#, Live;
-        /// Program to run for each target, with its arguments. It must exit with 0, and its output must
-        /// match any `steps`.
+        /// Program to run for each target, with its arguments. The check passes if the program
+        /// exits with 0 and its output matches the patterns in `steps`, if there are any.
         ///
         /// No shell is used. The environment has only `PATH` and these variables for the target:
         /// `TARGET_HOST` as configured, `TARGET_ADDRESS`, `TARGET_PORT` and `TARGET_PROTOCOL`. In
@@ -92,7 +92,9 @@ settings! {
 }
 
 impl HealthCheck {
-    /// Creates a plain check of `port` that runs every second and never changes the group's status.
+    /// Creates the check that watches a discovered server after DNS has stopped listing it. The
+    /// check tests every second whether `port` is reachable. Its `fall_action` is Up, so it does
+    /// not change the group's status directly.
     pub(super) fn watching(protocol: Protocol, port: u16) -> HealthCheck {
         HealthCheck {
             fall: 1,
@@ -185,9 +187,9 @@ impl HealthCheck {
         }
     }
 
-    /// Returns the targets of `group` that this check probes, which are those of the check's
-    /// protocol. If the group has none, returns the targets of the other protocol, whose hosts are
-    /// probed at the check's own `port`.
+    /// Returns the targets of `group` that this check tests. Normally these are the targets of the
+    /// check's protocol. If the group has none, the targets of the other protocol are returned, and
+    /// the check tests their hosts at its own `port`.
     pub(crate) fn targets_in<'g>(&self, group: &'g GroupSettings) -> &'g PortTargets {
         match group.targets_of(self.protocol) {
             none if none.is_empty() => group.targets_of(self.protocol.other()),
@@ -206,8 +208,9 @@ impl HealthCheck {
     }
 }
 
-/// Returns the protocol of a health check. The default is TCP. It is UDP if the group has only UDP
-/// targets, unless the check uses HTTP, TLS, or a `port` that no UDP target has.
+/// Returns the protocol of a health check: its `protocol` setting, or else a default. The default
+/// is UDP if the group has only UDP targets, unless the check uses HTTP, TLS, or a `port` that no
+/// UDP target has. Otherwise the default is TCP.
 fn protocol(check: &Table<'_>, port: Option<u16>, portmap: &Portmap) -> Protocol {
     let is_asked = port.map_or(!portmap.udp.is_empty(), |it| portmap.udp.leads_to(it));
     let needs_tcp = is_http(check) || check.get("tls").is_some();
@@ -281,8 +284,8 @@ settings! {
         tls_verify as "http_tls_verify": bool = Bool, Toml("true"), "false", Live;
     }
     and {
-        /// The lowest status code in `statuses`. If a caller sets this field to a different code,
-        /// the check expects only that code and ignores `statuses`.
+        /// The lowest status code in `statuses`. Code that uses this library may set the field to a
+        /// different code. The check then expects only that code, and ignores `statuses`.
         status: u16 = statuses.as_ref()?.lowest();
         /// The trusted CA certificates. This is a copy of the field `authorities` in
         /// [`HealthCheck::tls`].
@@ -330,8 +333,8 @@ settings! {
         /// PEM file with the certificate authorities or self-signed certificates to trust, instead
         /// of the system's. It is read at each reload.
         ///
-        /// Use an absolute path that tcpffee can read. `SSL_CERT_FILE` and `SSL_CERT_DIR` replace
-        /// the system's authorities.
+        /// Use an absolute path that tcpffee can read. Without this key, the environment variables
+        /// `SSL_CERT_FILE` and `SSL_CERT_DIR` can replace the system's authorities.
         ca_file as "tls_ca_file": Option<PathBuf> =
             FILE, Unset("the system's authorities"), r#""/etc/tcpffee/ca.pem""#, Live;
         /// Verify the authority, name and dates of the server's certificate.

@@ -230,8 +230,8 @@ impl ValueType {
     }
 }
 
-/// Formats words as a list of TOML strings, such as `"v1", "v2"`. Each string is also wrapped in
-/// `mark`.
+/// Formats words as a list of TOML strings, such as `"v1", "v2"`. `mark` is put before and after
+/// each string, for example a backtick for Markdown.
 fn list_of_words(words: &[&str], mark: &str) -> String {
     let quoted: Vec<String> = words
         .iter()

@@ -8,18 +8,19 @@ use std::ops::Range;
 pub enum KeyType {
     /// The client is identified by its IP address.
     Ip,
-    /// The client is identified by its IP address and a slice of its first message.
+    /// The client is identified by its IP address and a slice (a byte range) of its first message.
     IpWithFirstMessageSlice {
-        /// The offset of the slice's first byte, counted from 0.
+        /// The offset in the client's first message at which the key starts, counted from 0.
         start: usize,
-        /// The offset just past the slice's last byte.
+        /// The offset in the client's first message just past the key's last byte.
         end: usize,
     },
-    /// The client is identified by a slice of its first message, regardless of its address.
+    /// The client is identified by a slice (a byte range) of its first message, regardless of its
+    /// address.
     FirstMessageSlice {
-        /// The offset of the slice's first byte, counted from 0.
+        /// The offset in the client's first message at which the key starts, counted from 0.
         start: usize,
-        /// The offset just past the slice's last byte.
+        /// The offset in the client's first message just past the key's last byte.
         end: usize,
     },
     /// All clients share one key, so they are treated as a single client.

@@ -64,7 +64,8 @@ impl Value for Vec<u16> {
             let Some((first, last)) = port_range(element) else {
                 match element.value.get_ref().is_str() {
                     true => element.reject_for(EXPECTED),
-                    // Call `integer_within` only to report the wrong type or range.
+                    // The element is already known to be invalid. Call `integer_within` only for
+                    // the error that it reports about the wrong type or range.
                     false => drop(element.integer_within(1, 65535, EXPECTED)),
                 }
                 continue;
@@ -149,7 +150,7 @@ pub(super) fn element_with_port<'a>(top: &Table<'a>, port: u16) -> Option<Entry<
     found.map(|(element, _)| element)
 }
 
-/// Returns the listened ports that the file lists individually instead of in a range.
+/// Returns the listening ports that the file lists individually instead of in a range.
 pub(super) fn single_ports(top: &Table<'_>, protocol: Protocol) -> BTreeSet<u16> {
     let singles = port_ranges(top, protocol).filter(|(_, (first, last))| first == last);
     singles.map(|(_, (port, _))| port).collect()

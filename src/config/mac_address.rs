@@ -32,8 +32,9 @@ impl MacAddress {
         self.0[0] == OF_HOST
     }
 
-    /// Parses a MAC address. The `bool` is true if an empty part was ignored. Empty parts are
-    /// tolerated because the original project's example has `00:00:00:00:00::01`.
+    /// Parses a MAC address. The `bool` is true if an empty part was ignored, as in
+    /// `00:00:00:00:00::01`. That typo is tolerated because it appears in the example file of the
+    /// original tcpffee, which this program replaces.
     pub(crate) fn parse(text: &str) -> Option<(MacAddress, bool)> {
         let separator = if text.contains(':') { ':' } else { '-' };
         let parts = || text.split(separator).filter(|part| !part.is_empty());

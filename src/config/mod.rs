@@ -5,8 +5,9 @@
 //!
 //! 1. `text` decodes the bytes, in whichever encoding an editor saved them.
 //! 2. `table` gives typed access to the values of the parsed TOML.
-//! 3. `settings`, `service_settings` and `group_settings` declare every setting once. A declaration
-//!    generates the field, the code that reads and shows it, and its row in the [`mod@reference`].
+//! 3. `settings`, `service_settings`, `group_settings`, `healthchecks` and `peer_settings` declare
+//!    every setting once. A declaration generates the field, the code that reads and shows it, and
+//!    its row in the [`mod@reference`].
 //! 4. `services` and `groups` read each service with its groups, and apply inherited defaults.
 //! 5. `checks` and `sockets` find settings that conflict with each other.
 //!

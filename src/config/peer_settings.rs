@@ -18,8 +18,8 @@ settings! {
     pub struct RaftSockets in "", read(table) {
         /// Socket for the Raft messages about health checks.
         ///
-        /// All peers, and nobody else, must be able to reach this socket and the next three. A
-        /// loopback address is an error if a peer is on another machine.
+        /// All peers, and nobody else, must be able to reach all four Raft sockets. A loopback
+        /// address is an error if a peer is on another machine.
         healthchecks_logs as "raft_healthchecks_logs_bind_socket": SocketAddr =
             SOCKET, Toml(r#""127.0.0.1:2341""#), r#""192.0.2.10:2341""#, Restart;
         /// Socket for the Raft messages about the stick table.
@@ -108,14 +108,15 @@ settings! {
         mac_address: MacAddress =
             other("string", r#"a MAC address such as "02:00:00:00:00:01""#), Unset("follows from `host`"),
             r#""02:00:00:00:00:01""#, Live, by peer_id(table, host.as_deref())?;
-        /// The node only votes and keeps the log: it has no proxied ports, groups or health checks.
+        /// Make the node a witness, which only votes in Raft and stores the log. A witness has no
+        /// proxied ports, groups or health checks.
         ///
         /// With a witness, a pair of proxies keeps its majority when one proxy is lost. The witness
         /// may use the same file as the proxies, or a file with only the cluster's keys.
         witness: bool = Bool, Toml("false"), "true", Live;
     }
     and {
-        /// The peer's Raft ports, for those that differ from this node's own.
+        /// The peer's Raft ports. Only ports that differ from this node's own need to be set.
         ports: PeerPorts = peer_ports(table);
     }
 }
@@ -125,13 +126,13 @@ settings! {
     /// this node's.
     #[derive(Copy, Default, Eq)]
     pub struct PeerPorts in "peers[].ports.", read(table) {
-        /// The peer's port of `raft_healthchecks_logs_bind_socket`.
+        /// The port on which this peer has its `raft_healthchecks_logs_bind_socket`.
         healthchecks_logs: Option<u16> = PORT, Unset("this node's own"), "12341", Live;
-        /// The peer's port of `raft_stick_table_logs_bind_socket`.
+        /// The port on which this peer has its `raft_stick_table_logs_bind_socket`.
         stick_table_logs: Option<u16> = PORT, Unset("this node's own"), "12342", Live;
-        /// The peer's port of `raft_healthchecks_proposals_bind_socket`.
+        /// The port on which this peer has its `raft_healthchecks_proposals_bind_socket`.
         healthchecks_proposals: Option<u16> = PORT, Unset("this node's own"), "12343", Live;
-        /// The peer's port of `raft_stick_table_proposals_bind_socket`.
+        /// The port on which this peer has its `raft_stick_table_proposals_bind_socket`.
         stick_table_proposals: Option<u16> = PORT, Unset("this node's own"), "12344", Live;
     }
 }

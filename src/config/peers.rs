@@ -23,9 +23,11 @@ fn tables<'a>(top: &Table<'a>) -> Vec<Table<'a>> {
     peers.iter().flatten().filter_map(Entry::as_table).collect()
 }
 
-/// Returns whether this node's own `[[peers]]` entry has `witness = true`. A node that is
-/// identified by `host` gets its id in `env` only during startup. Until then, it is taken for a
-/// witness if the file lists a witness and has no ports.
+/// Returns whether this node's own `[[peers]]` entry has `witness = true`.
+///
+/// An entry without `mac_address` is matched to this node only later during startup, by its `host`.
+/// Until `env` has this node's id, such a witness entry is assumed to be this node's if the file
+/// has no ports.
 pub(super) fn is_witness(top: &Table<'_>, env: &Environment) -> bool {
     let has_ports = ["ports", "udp_ports", "services"]
         .iter()

@@ -5,14 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::addresses::TargetAddr;
 
-/// Consecutive listened ports that are all forwarded to the same host.
+/// Consecutive listening ports that are all forwarded to the same host.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct PortRange {
     pub first: u16,
     pub last: u16,
-    /// The target of the listened port `first`.
+    /// The server address to which the range's first listening port is forwarded.
     pub target: TargetAddr,
-    /// Whether the target port increases along with the listened port. If false, the whole range
+    /// Whether the target port increases along with the listening port. If false, the whole range
     /// has the same target port.
     pub counts_up: bool,
 }
@@ -31,7 +31,7 @@ impl PortRange {
         usize::from(self.last - self.first) + 1
     }
 
-    /// Returns the target port for the listened `port`, which must be in this range.
+    /// Returns the target port for the listening port `port`, which must be in this range.
     pub fn target_port(&self, port: u16) -> u16 {
         self.target.port().unwrap_or(0) + if self.counts_up { port - self.first } else { 0 }
     }
@@ -49,15 +49,15 @@ impl PortRange {
         }
     }
 
-    /// Returns the target host if every listened port in the range maps to the same port number,
-    /// and otherwise `None`.
+    /// Returns the target host if each listening port in the range is forwarded to its own port
+    /// number on that host. Otherwise returns `None`.
     pub fn host(&self) -> Option<String> {
         self.target
             .host_for(self.first)
             .and(self.at(self.last).host_for(self.last))
     }
 
-    /// Returns the first listened port in this range that maps to `target`, if there is one.
+    /// Returns the first listening port in this range that maps to `target`, if there is one.
     pub fn port_of(&self, target: &TargetAddr) -> Option<u16> {
         let offset = target
             .port()
@@ -68,8 +68,8 @@ impl PortRange {
             .filter(|&port| port <= self.last && self.at(port) == *target)
     }
 
-    /// Extends the range by the listened `port` if both that port and `target` continue the range.
-    /// Returns whether it was extended.
+    /// Extends the range by the listening port `port`, if both that port and `target` continue the
+    /// range. Returns whether the range was extended.
     fn extend_to(&mut self, port: u16, target: &TargetAddr) -> bool {
         let last = self.target_port(self.last);
         let counts_up = target
@@ -85,14 +85,15 @@ impl PortRange {
     }
 }
 
-/// A group's target for each listened port of one protocol. The ranges are sorted by port, and each
-/// is as long as possible.
+/// A group's target for each listening port of one protocol. The ranges are sorted by port, and
+/// each is as long as possible.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct PortTargets(Vec<PortRange>);
 
 impl PortTargets {
-    /// Builds the targets for ascending `ports` that all go to one host. `target` must either
-    /// return the same target for every port, or keep each port's number.
+    /// Builds the targets for ascending listening `ports` that all go to one host. The function
+    /// `target` maps a listening port to its target. It must either always return the same target,
+    /// or always keep the port number.
     pub(super) fn of_host(ports: &[u16], target: impl Fn(u16) -> TargetAddr) -> PortTargets {
         let ranges = ports.chunk_by(|&one, &next| next - one == 1).map(|row| {
             let (first, last) = (row[0], row[row.len() - 1]);
@@ -152,7 +153,7 @@ impl PortTargets {
             .any(|it| (it.target_port(it.first)..=it.target_port(it.last)).contains(&port))
     }
 
-    /// Returns every listened port with its target, in ascending order.
+    /// Returns every listening port with its target, in ascending order.
     pub fn iter(&self) -> impl Iterator<Item = (u16, TargetAddr)> {
         self.0
             .iter()
@@ -168,7 +169,7 @@ impl PortTargets {
     }
 }
 
-/// Collects listened ports and their targets into ranges. The ports must be in ascending order.
+/// Collects listening ports and their targets into ranges. The ports must be in ascending order.
 impl FromIterator<(u16, TargetAddr)> for PortTargets {
     fn from_iter<I: IntoIterator<Item = (u16, TargetAddr)>>(targets: I) -> PortTargets {
         let mut ranges: Vec<PortRange> = Vec::new();

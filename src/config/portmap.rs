@@ -1,4 +1,4 @@
-//! Reads and shows a group's `portmap`, which gives the target for each listened TCP and UDP port.
+//! Reads and shows a group's `portmap`, which gives the target for each listening TCP and UDP port.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -21,7 +21,7 @@ const EXPECTED_RANGE: &str = "a host with as many ports, such as \"192.0.2.20:70
 const EXPECTED_UNIX: &str = "a Unix socket's path of at most 107 bytes, without white space, such \
                              as \"unix:/run/app/server.sock\"";
 
-/// Maps each listened port to its target.
+/// Maps each listening port to its target.
 type Targets = BTreeMap<u16, TargetAddr>;
 
 /// The TCP and UDP ports that a service listens on, each list in ascending order.
@@ -32,7 +32,7 @@ pub(super) struct Listened<'a> {
 }
 
 impl<'a> Listened<'a> {
-    /// Returns whether all listened ports have the same number, such as TCP 53 and UDP 53 for DNS.
+    /// Returns whether all listening ports have the same number, such as TCP 53 and UDP 53 for DNS.
     fn has_single_port_number(self) -> bool {
         let mut ports = self.tcp.iter().chain(self.udp);
         let first = ports.next();
@@ -81,7 +81,7 @@ impl Portmap {
     }
 }
 
-/// Reads a `portmap` that is a single string: one host or Unix socket for all listened ports.
+/// Reads a `portmap` that is a single string: one host or Unix socket for all listening ports.
 /// Reports an invalid value and returns `None`.
 fn one_host(entry: &Entry<'_>, listened: Listened<'_>) -> Option<Portmap> {
     let for_all = |target: &dyn Fn(u16) -> TargetAddr| {
@@ -114,17 +114,17 @@ fn one_host(entry: &Entry<'_>, listened: Listened<'_>) -> Option<Portmap> {
     None
 }
 
-/// One line of a `portmap` table: a range of listened ports and its target.
+/// One line of a `portmap` table: a range of listening ports and its target.
 struct Mapping<'a> {
     entry: Entry<'a>,
     /// The protocol that this line applies to, or `None` for both TCP and UDP.
     protocol: Option<Protocol>,
     first: u16,
     last: u16,
-    /// The target of the listened port `first`.
+    /// The server address to which this line's first listening port is forwarded.
     target: TargetAddr,
-    /// Whether the target is a range, so that the target port increases along with the listened
-    /// port. If false, all listened ports have the same target port.
+    /// Whether the target is a range, so that the target port increases along with the listening
+    /// port. If false, all listening ports have the same target port.
     is_to_range: bool,
 }
 
@@ -169,7 +169,8 @@ impl<'a> Mapping<'a> {
         self.protocol.is_none_or(|own| own == protocol)
     }
 
-    /// Returns each of the listened `ports` that this `portmap` line covers, with its target.
+    /// Returns those of the listening `ports` that this `portmap` line covers, each with its
+    /// target.
     fn targets(&self, ports: &[u16]) -> impl Iterator<Item = (u16, TargetAddr)> {
         let from_first = ports[ports.partition_point(|&port| port < self.first)..].iter();
         let covered = from_first.take_while(|&&port| port <= self.last);
@@ -213,8 +214,8 @@ fn by_port(entry: &Entry<'_>, listened: Listened<'_>) -> Portmap {
         entry.reject_for("a table with at least one listened port");
     }
     let mut mappings: Vec<Mapping<'_>> = members.into_iter().filter_map(Mapping::read).collect();
-    // Sort the lines for a single protocol last, so that they override the lines for both
-    // protocols.
+    // Sort protocol-specific lines such as `udp/5060` last, so that they override the lines that
+    // apply to both protocols.
     mappings.sort_by_key(|mapping| (mapping.protocol, mapping.first));
     mappings.dedup_by(|next, earlier| {
         let overlaps = next.protocol == earlier.protocol && next.first <= earlier.last;
@@ -233,8 +234,8 @@ fn by_port(entry: &Entry<'_>, listened: Listened<'_>) -> Portmap {
         }
         targets
     });
-    // Skip these warnings after an error, because a rejected line or port may be what caused the
-    // gap.
+    // Skip the warnings about missing and unused targets after an error, because a rejected line or
+    // port may be their only cause.
     if !entry.report.has_errors() {
         warn_of_gaps(entry, Protocol::Tcp, listened.tcp, &tcp);
         warn_of_gaps(entry, Protocol::Udp, listened.udp, &udp);
@@ -312,8 +313,8 @@ pub(super) fn show_targets(tcp: &PortTargets, udp: &PortTargets) -> String {
     parts.join(", ")
 }
 
-/// Formats listened ports and their targets as pairs of texts, joining consecutive ports into
-/// ranges: `6000-6099` with `db:7000-7099`.
+/// Formats listening ports and their targets as pairs of texts. Consecutive ports are joined into
+/// ranges, such as the pair `6000-6099` and `db:7000-7099`.
 pub fn show_ranges<'t>(
     targets: impl IntoIterator<Item = (&'t u16, &'t TargetAddr)>,
 ) -> Vec<(String, String)> {
@@ -324,8 +325,9 @@ pub fn show_ranges<'t>(
     let mut rest = &targets[..];
     let mut shown = Vec::new();
     while let Some(&(&first, target)) = rest.first() {
-        // Counts the consecutive listened ports from `first` whose target port grows by `step` each
-        // time, on the same host.
+        // Counts how many listening ports from `first` form a range. They must be consecutive and
+        // go to the same host, and the target port must grow by `step` (0 or 1) from each to the
+        // next.
         let in_a_row = |step: u16| {
             let follows = |&(&(&port, other), at): &(&(&u16, &TargetAddr), u16)| {
                 let expected = target.port().unwrap_or(0).checked_add(at * step);

@@ -68,7 +68,8 @@ pub enum Fault {
         what: &'static str,
         /// The names that were probably meant, formatted as `"a"` or `"a" or "b"`.
         suggestion: Option<String>,
-        /// All names that are valid in this position.
+        /// All valid names at the place where the unknown name was found. The message lists them if
+        /// there is no suggestion.
         known: Vec<&'static str>,
     },
     /// A required key or variable is missing.
@@ -106,8 +107,8 @@ impl fmt::Display for Fault {
 /// One error or warning.
 ///
 /// Displays as `tcpffee.toml:12:7: groups.1.weight: found 0, expected an integer from 1 to
-/// 1000000`. Warnings have `warning: ` after the place, and errors `error: ` in the alternate form
-/// (`{:#}`).
+/// 1000000`. A warning has `warning: ` after the position. An error has `error: ` there only in the
+/// alternate form (`{:#}`).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Problem {
     /// Whether the problem is an error or a warning.

@@ -12,9 +12,9 @@ use super::settings::ProcessSettings;
 pub use super::key::{Absent, Key, TakesEffect};
 pub use super::scopes::{INHERITED_KEYS, OWN_KEYS};
 
-/// The order of topics in the documentation, which mixes process and service settings. Each entry
-/// starts a run of keys: the key itself and those declared after it, up to the next key that is in
-/// this list.
+/// The order of topics in the documentation, where process and service settings are mixed. Each
+/// entry is the first key of a topic. The topic continues with the keys declared after that key,
+/// until the next key that is in this list.
 const ORDER: &[&str] = &[
     "bind_addr",
     "listen_backlog",
@@ -89,9 +89,9 @@ pub(super) fn names_below(pattern: &str) -> Vec<&'static str> {
     names
 }
 
-/// Returns the path under which the reference lists the key `name` of the table `pattern`. The
-/// tables of a named service map to the top level's, and a service's `healthchecks` map to
-/// `groups.N.healthchecks`.
+/// Returns the generic path, such as `groups.N.weight`, under which `KEYS` lists the key `name` of
+/// the table `pattern`. A named service's keys are listed under the same paths as the top level's.
+/// A service's `healthchecks` are listed under `groups.N.healthchecks`.
 pub(super) fn pattern_below(pattern: &str, name: &str) -> String {
     match (pattern, name) {
         ("" | "services.N", "healthchecks") => "groups.N.healthchecks".to_owned(),

@@ -115,9 +115,9 @@ pub(super) fn warn_of_replaced_access_lists(
     }
 }
 
-/// Warns if a non-sticky UDP service inherits `udp_responses = 0` from a top level that has its own
-/// UDP ports. The value was probably meant for those ports only, and would drop this service's
-/// responses.
+/// Warns if a non-sticky UDP service inherits `udp_responses = 0`, which makes it drop all
+/// responses. The warning is given only if the top level has UDP ports too, because the value was
+/// then probably meant for those ports alone.
 pub(super) fn warn_of_inherited_udp_responses(
     table: &Table<'_>,
     config: &ServiceSettings,
@@ -132,8 +132,9 @@ pub(super) fn warn_of_inherited_udp_responses(
     }
 }
 
-/// Warns if some UDP datagrams of the service do not contain its key. Such a datagram follows the
-/// latest key seen from its address, so it may reach the wrong server.
+/// Warns if some UDP datagrams of the service do not contain the client's key, as with RTP next to
+/// SIP, and may therefore reach the wrong server. This is prevented if the key includes the
+/// client's address.
 fn datagrams_without_key(table: &Table<'_>, config: &ServiceSettings, key: &ClientKey) {
     let (Some(part), Some(entry)) = (
         &key.message,
@@ -166,8 +167,9 @@ fn datagrams_without_key(table: &Table<'_>, config: &ServiceSettings, key: &Clie
     }
 }
 
-/// Returns the entry that `table` itself sets for `key`, for a "without effect" warning. Returns
-/// `None` if named services can inherit the value, because it may have an effect there.
+/// Returns the entry that `table` itself sets for `key`, so that the caller can warn that the
+/// setting has no effect. Returns `None` if named services can inherit the value, because it may
+/// have an effect in those services.
 fn entry_unless_inheritable<'a>(table: &Table<'a>, key: &str) -> Option<Entry<'a>> {
     let is_passed_on = table.own("services").is_some() && INHERITED_KEYS.contains(&key);
     table.own(key).filter(|_| !is_passed_on)
@@ -283,8 +285,9 @@ fn unused_settings(top: &Table<'_>, config: &ServiceSettings) {
     }
 }
 
-/// Warns if `first_message_timeout` or `first_message_ports` has no effect, because the key needs
-/// no first message or the ports are not listened on.
+/// Warns if `first_message_timeout` or `first_message_ports` is set although the client's key does
+/// not come from the first message. Also warns about ports in `first_message_ports` that are not
+/// listening ports.
 fn first_message(top: &Table<'_>, config: &ServiceSettings, key: &ClientKey) {
     if key.message.is_none() {
         let why = match config.key {

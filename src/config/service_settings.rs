@@ -70,11 +70,11 @@ settings! {
         /// How long a stick is kept after its client's last byte and last connection. In a cluster,
         /// at least 3 seconds.
         ///
-        /// Choose more than the longest pause within a session.
+        /// Set it longer than the longest pause within a session.
         expiration: Duration = seconds(1, YEAR_MS), Unset(r#"required unless `sticky = false` or `key = "everybody"`"#), "10", Live,
             by table.setting("expiration", &Some(LONGEST_EXPIRATION)).unwrap_or(LONGEST_EXPIRATION);
-        /// What identifies a client, see docs/SERVICES.md. A change needs a restart only at the top
-        /// level.
+        /// What identifies a client, see docs/SERVICES.md. Changing it needs a restart at the top
+        /// level of the file, but only a reload in a named service.
         ///
         /// If a reload changes a named service's key, all its clients are treated as new clients.
         key: Option<ClientKey> =
@@ -90,7 +90,7 @@ settings! {
         /// A client moves back with its next connection after all its open connections have ended.
         /// With `key = "everybody"`, open connections are reset first.
         failback: bool = Bool, Toml("false"), "true", Live, scope Own;
-        /// Refuse a client that a group's `clients` lists while its reserved groups are
+        /// Refuse a client if groups are reserved for it (by `clients`) but all of them are
         /// unavailable. Also refuse a client whose key has not arrived within
         /// `first_message_timeout`.
         ///
@@ -99,25 +99,28 @@ settings! {
         strict_clients: bool = Bool, Toml("false"), "true", NewConnections, scope Own;
         /// How the group for a new client is chosen; every policy respects `weight`.
         ///
-        /// The policies choose the group with the fewest sticks, the group with the fewest open
-        /// connections, each group in turn, or a group by a hash of the key. The hash gives the
-        /// same result on independent machines. Known clients are never balanced.
+        /// `"least-sticks"` chooses the group with the fewest sticks, and `"least-connections"` the
+        /// group with the fewest open connections. `"round-robin"` chooses each group in turn.
+        /// `"hash"` chooses by a hash of the key, which gives the same result on independent
+        /// machines. Clients with a stick keep their group.
         balance: Balance = Choice(Balance::WORDS), Toml(r#""least-sticks""#), r#""hash""#, Live;
         /// How long to wait for the client's first message, which contains the `key`. After this
-        /// time, the key is the address alone.
+        /// time, the client is identified by its address alone, or is refused if `strict_clients`
+        /// is set.
         ///
-        /// If the server sends first, every connection waits this long, so leave such ports out of
-        /// `first_message_ports`.
+        /// On a port where the server speaks first, every connection waits this long, so leave such
+        /// ports out of `first_message_ports`.
         first_message_timeout: Duration = seconds(1, HOUR_MS), Toml("5"), "2", NewConnections;
-        /// Ports on which the `key` is read from the first message, see docs/SERVICES.md.
+        /// Ports on which the `key` is read from the client's first message. On other ports,
+        /// tcpffee does not wait for a message, see docs/SERVICES.md.
         first_message_ports: Option<Vec<u16>> =
             other("array", r#"a list of listened ports and ranges such as "6000-6099", each port once"#),
             Unset("all ports"), "[5280]", NewConnections, scope Own;
-        /// Time limit for connecting to a target, counted from when the connection has a slot in
-        /// its group.
+        /// Time limit for connecting to a target. Time spent waiting for a full group (see
+        /// `queue_timeout`) is not counted.
         ///
-        /// If the server of a known client refuses the connection, as during a restart, tcpffee
-        /// retries for this long.
+        /// If a client has a stick and its server refuses the connection, as during a restart,
+        /// tcpffee retries for this long.
         connect_timeout: Duration = seconds(1, HOUR_MS), Toml("5"), "2.5", NewConnections;
         /// Close a connection after this long without data in either direction.
         ///
@@ -135,7 +138,7 @@ settings! {
         half_closed_timeout: Duration = seconds(1, YEAR_MS), Toml("3600"), "60", NewConnections;
         /// End a UDP session after this long without a datagram in either direction.
         ///
-        /// Choose more than the keep-alive interval of tunnels and telephones.
+        /// Set it longer than the keep-alive interval of tunnels and telephones.
         udp_timeout: Duration = seconds(1, YEAR_MS), Toml("30"), "120", NewConnections;
         /// End a UDP session once each datagram of the client has received this many responses.
         /// With 0 and `sticky = false`, each datagram is balanced separately, see docs/UDP.md.
@@ -175,22 +178,24 @@ settings! {
         /// Maximum number of simultaneous connections and UDP sessions of this service on this
         /// node. Further connections wait in the backlog.
         ///
-        /// `max_connections` on a service limits each of its servers instead.
+        /// In contrast, `max_connections` in a named service is a limit for each of its servers.
         max_service_connections: Option<usize> = integer(1, 10_000_000), Unset("none"), "5000", Live, scope Own;
-        /// How long a connection may wait, in total, for a slot in full groups.
+        /// How long a connection may wait, in total, for room in groups that have reached their
+        /// `max_connections`.
         ///
         /// In a cluster, keep this below `expiration`. A client whose stick expires while it waits
         /// may lose its group if that group is Draining.
         queue_timeout: Duration = seconds(1, HOUR_MS), Toml("5"), "2", NewConnections;
-        /// Load balancers that must send a PROXY protocol header, version 1 or 2. They can claim to
-        /// be any client. The list must be the same on all nodes.
+        /// Load balancers in front of tcpffee that must send a PROXY protocol header (v1 or v2).
+        /// Any client address in their headers is trusted. The list must be the same on all nodes.
         accept_proxy_from: Vec<IpNetwork> =
             list(256, r#"a network such as "10.0.0.0/8", or a list of them"#), Empty("[]", "none"),
             r#"["10.0.0.0/8", "2001:db8::/32"]"#, NewConnections;
-        /// Like `accept_proxy_from`, but the header is optional; this list takes precedence.
+        /// Load balancers that may send a PROXY protocol header, but need not. This list takes
+        /// precedence over `accept_proxy_from`.
         ///
-        /// If a listed load balancer sends no header, its clients can send their own and claim any
-        /// address.
+        /// If a listed load balancer sends no header, its clients can send their own and pretend to
+        /// have any address.
         accept_proxy_optional_from: Vec<IpNetwork> =
             list(256, r#"a network such as "10.0.0.0/8", or a list of them"#), Empty("[]", "none"),
             r#"["10.1.0.0/24"]"#, NewConnections;
@@ -202,19 +207,20 @@ settings! {
         /// Source addresses of this host for connections to targets and for health checks. Each
         /// client always uses the same source address.
         ///
-        /// Add more addresses if connections end with `no_port`.
+        /// Add more addresses if local ports run out, which the log shows as `end=no_port`.
         bind_source: Vec<IpRange> =
             other("string or array", r#"an IP address or a range such as "10.0.0.2-10.0.0.9", or a list of them (at most 64 addresses, each once)"#),
             Empty("[]", "the kernel's choice"), r#""10.0.0.2-10.0.0.9""#, NewConnections;
-        /// The service's servers. Each becomes a group that is named after its address. A server
-        /// without a port gets each listened port under the same number.
+        /// The service's servers. Each becomes a group that is named after its address. If a server
+        /// has no port, each listening port is forwarded to the same port number on that server.
         servers: Vec<String> =
             list(4096, r#"an address, a host name or "unix:/path", with a port or without, or a list of them"#),
             Unset("none"), r#"["192.0.2.20", "192.0.2.21"]"#, Live, scope Own, by lists::texts(table, "servers");
         /// A host name that is looked up every 5 s. Each of its addresses becomes a group.
         ///
-        /// A server whose address disappears from the name keeps its idle clients for at most 30 s.
-        /// A failed lookup removes no server, see docs/SERVICES.md.
+        /// If the name stops resolving to a server's address, that server's clients go elsewhere
+        /// after at most 30 s, unless they have an open connection. A failed lookup removes no
+        /// server, see docs/SERVICES.md.
         discover: Option<String> =
             text("a host name, with a port or without", groups::is_discoverable), Unset("none"),
             r#""brokers.example.net""#, Live, scope Own;
@@ -245,7 +251,7 @@ impl ServiceSettings {
         }
     }
 
-    /// Returns the listened ports of `protocol` that the file lists individually instead of in a
+    /// Returns the listening ports of `protocol` that the file lists individually instead of in a
     /// range.
     pub fn single_ports_of(&self, protocol: Protocol) -> &BTreeSet<u16> {
         match protocol {
@@ -293,8 +299,8 @@ impl ServiceSettings {
         })
     }
 
-    /// Returns what identifies the service's clients: its `key` setting, or else `variable`, the
-    /// value of `TCPFFEE_KEY_TYPE`.
+    /// Returns what identifies the service's clients. This is its `key` setting if there is one.
+    /// Otherwise it is `variable`, which must be the value of `TCPFFEE_KEY_TYPE`.
     pub fn client_key(&self, variable: KeyType) -> Cow<'_, ClientKey> {
         let key = self.key.as_ref();
         key.map_or_else(|| Cow::Owned(variable.into()), Cow::Borrowed)
@@ -309,8 +315,8 @@ impl ServiceSettings {
             .any(|it| it.ignores_case())
     }
 
-    /// Returns whether the service's keys are TLS server names. Many users share each such key, so
-    /// its stick may never be idle.
+    /// Returns whether the service identifies clients by the TLS server name alone. All visitors of
+    /// a site then share one stick, which may never be without open connections.
     pub fn has_shared_keys(&self) -> bool {
         self.key.as_ref().is_some_and(ClientKey::is_site)
     }

@@ -60,8 +60,9 @@ pub(super) fn read(top: &Table<'_>, env: &Environment) -> Option<ProcessSettings
     if !is_witness {
         tables.extend(named_tables(top));
     }
-    // The top level serves clients unless the file has named services and the top level has none of
-    // these keys. It then only holds process settings and defaults.
+    // Decide whether the top level serves clients. It does not if the file has named services and
+    // the top level has none of these keys. The top level then only holds process settings and
+    // defaults.
     let serving_keys = ["ports", "udp_ports", "servers", "discover", "groups"];
     let top_has_ports = !is_witness
         && (top.get("services").is_none() || serving_keys.iter().any(|key| top.get(key).is_some()));
@@ -96,8 +97,8 @@ pub(super) fn read(top: &Table<'_>, env: &Environment) -> Option<ProcessSettings
             .with_keys(ServiceSettings::KEYS)
             .missing_setting("expiration");
     }
-    // If the top level has no `expiration`, give it the longest of all services, because its value
-    // also applies to the sticks of removed services.
+    // If the top level has no `expiration`, give it the longest `expiration` of all services. It
+    // needs a value because sticks of removed services expire after the top level's `expiration`.
     let longest = expiring.iter().map(|(it, _)| it.expiration).max();
     if let Some(longest) = longest.filter(|_| !services[0].0.has_expiration) {
         Arc::make_mut(&mut services[0].0).expiration = longest;
@@ -174,8 +175,9 @@ impl ProcessSettings {
         Some(&self.services[at.ok()?])
     }
 
-    /// Returns the unnamed service at the top level of the file. Use this only where a stored
-    /// format or a statistics page has room for just one service.
+    /// Returns the unnamed service at the top level of the file. Its settings need not be those of
+    /// the named services, so use this only if a single value is needed for the whole process, as
+    /// in a stored format.
     pub fn top_level(&self) -> &ServiceSettings {
         &self.services[0]
     }
@@ -203,8 +205,9 @@ impl ProcessSettings {
     }
 
     /// Returns whether each UDP datagram of the service is balanced separately. This requires
-    /// `udp_responses = 0` for all its groups, and that no stick, hash or key pattern ties a sender
-    /// to one group.
+    /// `udp_responses = 0` for all its groups. Also, nothing may tie a sender to one group: the
+    /// service must not be sticky or balanced by hash, and the groups' `clients` may list only
+    /// networks.
     pub fn balances_datagrams(&self, service: &ServiceSettings) -> bool {
         !service.sticky
             && service.balance != Balance::Hash
@@ -217,7 +220,8 @@ impl ProcessSettings {
             })
     }
 
-    /// Returns whether more than one service listens on any port.
+    /// Returns whether there is more than one service. The top level is counted only if it has
+    /// ports.
     pub fn has_several_services(&self) -> bool {
         self.named_services().len() + usize::from(self.top_level().has_ports()) > 1
     }
@@ -229,7 +233,7 @@ impl ProcessSettings {
             .any(|it| !it.ports_of(protocol).is_empty())
     }
 
-    /// Returns the listened ports of all services for `protocol`.
+    /// Returns the listening ports of all services for `protocol`.
     pub fn all_ports(&self, protocol: Protocol) -> BTreeSet<u16> {
         let ports = self.services.iter().flat_map(|it| it.ports_of(protocol));
         ports.copied().collect()
@@ -250,8 +254,8 @@ impl ProcessSettings {
         listeners.map(|(address, _)| address).collect()
     }
 
-    /// Returns the `KeyType` under which the top level's client keys are stored. `variable`, the
-    /// value of `TCPFFEE_KEY_TYPE`, applies if the top level has no `key`.
+    /// Returns the `KeyType` under which the top level's client keys are stored. If the top level
+    /// has no `key` setting, this is `variable`, which must be the value of `TCPFFEE_KEY_TYPE`.
     pub fn key_type(&self, variable: KeyType) -> KeyType {
         let key = self.top_level().key.as_ref();
         key.map_or(variable, ClientKey::key_type)
@@ -274,7 +278,8 @@ impl ProcessSettings {
     }
 
     /// Returns a warning for each sticky service that loses a port to another service in `new`, as
-    /// happens when a service is renamed.
+    /// happens when a service is renamed. Sticks belong to one service, so the port's clients will
+    /// be balanced again.
     pub fn renamed_services(&self, new: &ProcessSettings) -> Vec<String> {
         let sticky = self.services.iter().filter(|it| it.sticky);
         let line = |old: &Arc<ServiceSettings>| {

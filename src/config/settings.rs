@@ -1,5 +1,5 @@
-//! The settings of the process. Those of services, groups, checks and peers are in `service_settings`,
-//! `group_settings`, `healthchecks` and `peer_settings`.
+//! The settings of the process. Those of services, groups, checks and peers are in
+//! `service_settings`, `group_settings`, `healthchecks` and `peer_settings`.
 //!
 //! To add a setting, declare it here and use its field. [`settings!`](super::key) explains the
 //! syntax. A test requires a line for the setting in `tcpffee.toml`, and running the tests with
@@ -48,15 +48,16 @@ settings! {
         /// in the backlog.
         ///
         /// Each connection takes two file descriptors, and four more during large transfers. The
-        /// first lines of the log show how many connections are possible. If one service has used
-        /// up the limit, the other services may exceed it by an eighth, see docs/SERVICES.md.
+        /// first lines of the log show how many connections are possible. So that one busy service
+        /// cannot lock out the others, smaller services may exceed the limit by an eighth, see
+        /// docs/SERVICES.md.
         max_connections: Option<usize> =
             integer(1, 10_000_000), Unset("from the descriptor limit"), "20000", Live;
         /// Maximum number of bytes buffered for all slow receivers together. At the limit, reading
         /// pauses.
         ///
-        /// First messages and PROXY protocol headers are counted too, but reading them never
-        /// pauses.
+        /// Bytes that are buffered to find a client's key or its PROXY protocol header are counted
+        /// too, but reading them never pauses.
         max_buffered_bytes: u64 = integer(65_536, 1 << 50), Toml("268435456"), "1073741824", Live;
         /// Number of leading bits of an IPv6 address that identify a client. It must be the same on
         /// all nodes.
@@ -70,24 +71,26 @@ settings! {
         /// What happens to a new client when the stick table is full: it is reset, or a stick
         /// without open connections is evicted.
         ///
-        /// A scan does not evict regular clients. Clients that never had data in both
-        /// directions are evicted first. Clients that came back after a pause of 1 s or more are
-        /// evicted last. Within each kind, clients that connected only once go first, then those
-        /// that expire next. An evicted client may get another group when it returns. With either
-        /// value, the service with the most sticks makes room for the other services.
+        /// The order of eviction protects regular clients from a port scan. Clients that never had
+        /// data in both directions are evicted first. Clients that came back after a pause of 1 s
+        /// or more are evicted last. Within each kind, clients that connected only once go first,
+        /// then those that expire next. An evicted client may get another group when it returns.
+        /// With either value, the service with the most sticks makes room for the other services.
         stick_table_full: StickTableFull =
             Choice(StickTableFull::WORDS), Toml(r#""evict""#), r#""refuse""#, Live;
-        /// Maximum time until a changed stick is safe from a power loss.
+        /// Maximum time until a changed stick is safe from a power loss, on a node that is
+        /// standalone or serves without a leader.
         ///
-        /// Changes go to a journal at once, so a crash of the process loses at most 0.1 s of
-        /// changes. A large table is rewritten only when its journal has grown as large as the
-        /// table.
+        /// Changes are appended to a journal file at once, so a crash of the process loses at most
+        /// 0.1 s of changes. The file of a large table is rewritten only when the journal has grown
+        /// as large as that file.
         stick_table_save_interval: Duration = seconds(100, DAY_MS), Toml("10"), "60", Live;
-        /// Time that open connections get at a stop or restart before they are cut.
+        /// How long open connections may continue at a stop or restart before they are cut.
         ///
-        /// No client is accepted meanwhile. For sessions that last hours, set hours or drain the
-        /// node first. Behind a virtual IP set 0.5, so that clients see their connections end
-        /// before the IP moves. Connections at an address that this host has lost are cut at once.
+        /// No client is accepted meanwhile. If sessions last hours, set this to hours or drain the
+        /// node first. Behind a virtual IP, set it to 0.5, so that clients see their connections
+        /// end before the IP moves. If this host has lost an IP address, the connections to that
+        /// address are cut at once.
         shutdown_grace: Duration = seconds(0, DAY_MS), Toml("30"), "300", Live;
         /// Accept connections that are addressed to other hosts and that the packet filter
         /// redirects to tcpffee. Needs a capability, see docs/TRANSPARENT.md.
@@ -96,8 +99,8 @@ settings! {
         /// it can read the stick table.
         stats_bind_socket: SocketAddr =
             SOCKET, Toml(r#""127.0.0.1:2340""#), r#""127.0.0.1:9100""#, Restart;
-        /// Additional public host names under which the statistics may be requested, see
-        /// docs/STATISTICS.md.
+        /// Further host names that the statistics server accepts in the `Host` header of a request,
+        /// see docs/STATISTICS.md.
         stats_hosts: Vec<HostPattern> =
             list(64, r#"a host name, or "*." and a domain for all names below it, or a list of them"#),
             Empty("[]", "none"), r#"["metrics.example.net", "*.proxies.example.net"]"#, Live;
@@ -110,8 +113,8 @@ settings! {
             Toml(r#""127.0.0.1""#), r#""0.0.0.0""#, Restart;
         /// Time between a leader's heartbeats. Values above 0.15 are treated as 0.15.
         ///
-        /// The upper limit exists because heartbeats renew the leases. Distant nodes need no larger
-        /// value.
+        /// The upper limit exists because heartbeats renew each node's lease, which lets the node
+        /// serve from its own copy of the stick table. Distant nodes need no larger value.
         raft_heartbeat: Duration = seconds(1, 10_000), Toml("0.05"), "0.1", Restart;
         /// Time without a message from the leader after which a node starts an election, chosen at
         /// random within these bounds. At least twice `raft_heartbeat`.
@@ -128,18 +131,19 @@ settings! {
         /// second secret on the second line is accepted too, so that the secret can be replaced.
         peer_secret_file: Option<PathBuf> =
             text("the path of a file", is_path), Unset("none"), r#""/etc/tcpffee/peer_secret""#, Live;
-        /// What a node does without a leader: assign new clients by a hash, or refuse all clients.
+        /// What a node does without a leader: keep serving and assign new clients by a hash, or
+        /// refuse all new connections.
         ///
-        /// With `"assign"`, a client that reaches both sides of a divided network may get two
-        /// groups. A node that has never joined its cluster always refuses.
+        /// With `"assign"`, a client that reaches both sides of a divided network may get a
+        /// different group on each side. A node that has never joined its cluster always refuses.
         no_quorum: NoQuorum = Choice(NoQuorum::WORDS), Toml(r#""assign""#), r#""refuse""#, Live;
         /// Time without a leader until `no_quorum` applies.
         ///
         /// Keep it longer than an election takes.
         no_quorum_after: Duration = seconds(100, HOUR_MS), Toml("3"), "5", Live;
-        /// The virtual IPs that keepalived moves between nodes. `tcpffee evacuate` and a stop move
-        /// the open connections of these IPs to another node. The list must be the same on all
-        /// nodes.
+        /// The virtual IPs that keepalived moves between nodes. `tcpffee evacuate` and
+        /// `tcpffee stop` move the open connections of these IPs to another node. The list must be
+        /// the same on all nodes.
         ///
         /// These connections also use one of the virtual IPs as their source address towards the
         /// servers, regardless of `bind_source`. The setting needs `peer_secret_file` and
@@ -154,8 +158,8 @@ settings! {
         /// Whether this node's `[[peers]]` entry has `witness = true`. A witness has no ports and
         /// no groups.
         is_witness: bool = is_witness;
-        /// Whether the top level is the only service and has `key = "everybody"`, so that all
-        /// clients share one stick.
+        /// Whether the top level is the only service and all its clients share one stick, because
+        /// of `key = "everybody"` or `TCPFFEE_KEY_TYPE=NONE`.
         is_for_everybody: bool = false;
         /// All services, in ascending order of their ids. The first is always the top level, even
         /// if it has no ports.

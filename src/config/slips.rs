@@ -8,7 +8,8 @@ use super::table::Entry;
 /// Returns a hint on what to write instead if the TOML syntax error at byte offset `at` is a common
 /// mistake, such as an address without quotes.
 pub(super) fn correction(text: &str, at: usize) -> Option<String> {
-    /// Longer words are not repeated in a hint, because they are not addresses and may be secrets.
+    /// The maximum length of a word that a hint quotes. A longer word is not an address, and may be
+    /// a secret.
     const MAX_WORD_BYTES: usize = 80;
     let is_part = |it: char| it.is_ascii_alphanumeric() || ".:/-_%*".contains(it);
     let (before, after) = text.split_at_checked(at)?;
@@ -76,8 +77,8 @@ pub(super) fn dotted_address(name: &str, entry: &Entry<'_>) -> Option<String> {
 /// HAProxy.
 pub(super) fn milliseconds_hint(key: &str, value: &DeValue<'_>) -> Option<String> {
     let number: u64 = value.as_integer()?.as_str().parse().ok()?;
-    // A value is suspicious if it would be a round number of milliseconds, but is not a whole
-    // number of hours or days.
+    // Suspect that milliseconds were meant if the number is typical of milliseconds, such as 500 or
+    // 30000. Exempt numbers that are whole hours or days when read as seconds.
     let is_suspect = match key {
         "interval"
         | "timeout"

@@ -171,11 +171,12 @@ fn described(top: &Table<'_>, (key, address): &(&'static str, SocketAddr)) -> St
     format!("{key} {address} ({origin})")
 }
 
-/// The warning advises reserving the listened ports only if at least 1 in this many ephemeral ports
-/// stays free. Otherwise it advises moving the ephemeral range.
+/// Selects the advice for an operator whose listening ports are in the kernel's ephemeral range. If
+/// at least 1 in this many ephemeral ports stays free, the advice is to reserve the listening
+/// ports. Otherwise it is to move the ephemeral range.
 const MIN_OUTGOING_SHARE: usize = 4;
-/// The lowest port of an ephemeral range that the warning may suggest. Many other programs listen
-/// below this port.
+/// The lowest port that a warning may suggest for the kernel's ephemeral port range. Many other
+/// programs listen below this port.
 const LOWEST_OUTGOING_PORT: u16 = 10_000;
 
 /// Returns the longest range of free ports from `LOWEST_OUTGOING_PORT` up, as a candidate for the

@@ -17,8 +17,8 @@ use super::variables::{CONFIG_PATH, STATE_DIR};
 /// have access.
 const STATE_DIR_MODE: u32 = 0o750;
 
-/// The maximum length of an instance's name. It is limited because the path of the control socket
-/// must fit into 107 bytes.
+/// The maximum length of the instance name that `--name` accepts. The name is part of the control
+/// socket's path, which must fit into 107 bytes.
 const MAX_NAME_BYTES: usize = 64;
 
 /// The prefix before an instance's name in the names of its systemd unit and its folders.
@@ -27,8 +27,8 @@ const INSTANCE_PREFIX: &str = "tcpffee@";
 /// The name of one of several tcpffee processes on a machine, as in `--name licences` or the
 /// systemd unit `tcpffee@licences`.
 ///
-/// An instance's folders are next to those of the main service instead of inside them, because
-/// systemd removes `/run/tcpffee` when the main service stops.
+/// An instance has folders such as `/run/tcpffee@NAME`. They are not inside `/run/tcpffee`, because
+/// systemd removes that folder when the plain `tcpffee` unit stops.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Instance(String);
 
@@ -126,9 +126,11 @@ pub enum StateDir {
     /// Neither `--state` nor `--name` is given, so the environment variables set the paths.
     #[default]
     FromEnvironment,
-    /// `--state` gives one folder for all files that the process writes.
+    /// `--state` gives a folder for the files that the process writes. An environment variable for
+    /// a single file, such as `TCPFFEE_PID_PATH`, still takes precedence.
     Folder(PathBuf),
-    /// `--name` selects an instance, which has its own folders.
+    /// `--name` selects one of several tcpffee instances on this machine. Each instance has its own
+    /// folders.
     OfInstance(Instance),
 }
 
@@ -183,8 +185,8 @@ impl StateDir {
             .map(with_warnings)
     }
 
-    /// Returns the path of the configuration file for commands other than `run`, or `None` if the
-    /// main service's default path applies. Errors in other variables are ignored.
+    /// Returns the path of the configuration file for commands other than `run`, or `None` if
+    /// `/etc/tcpffee/tcpffee.toml` applies by default. Errors in other variables are ignored.
     pub fn config_path_for_subcommand(&self) -> Option<PathBuf> {
         self.sources_for_subcommand().path(&CONFIG_PATH)
     }
@@ -197,8 +199,8 @@ impl StateDir {
         }
     }
 
-    /// Returns the state folder if one is set, and an instance's folder in `/run`.
-    /// [`StateDir::create`] creates these folders.
+    /// Returns the folders that [`StateDir::create`] creates: the state folder if one is set, and
+    /// `/run/tcpffee@NAME` if `--name` is given.
     pub(crate) fn folders(&self) -> impl Iterator<Item = PathBuf> {
         let state = self.sources(None).path(&STATE_DIR);
         state

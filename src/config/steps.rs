@@ -34,10 +34,11 @@ pub enum Step {
 /// response.
 #[derive(Clone, Debug)]
 pub enum Pattern {
-    /// Literal bytes, from the key `expect`.
+    /// Literal bytes, from the key `expect` or `http_expect`.
     Bytes(Vec<u8>),
-    /// A regular expression from the key `expect_regex`: its source text, and its compiled form.
-    /// The compiled form matches Latin-1 text, in which each byte is one character.
+    /// A regular expression from the key `expect_regex` or `http_expect_regex`: its source text,
+    /// and its compiled form. The compiled form matches Latin-1 text, in which each byte is one
+    /// character.
     Regex(String, Regex),
 }
 

@@ -236,8 +236,8 @@ impl fmt::Display for OddCharacter {
     }
 }
 
-/// Finds the first non-ASCII character outside quotes and comments in each line, which TOML does
-/// not allow. Returns the byte offset of each such character, with an error message.
+/// Finds non-ASCII characters outside quotes and comments, where TOML does not allow them. Returns
+/// the byte offset of the first such character in each line, with an error message.
 pub(super) fn characters_outside_quotes(text: &str) -> Vec<(usize, String)> {
     let mut found = Vec::new();
     let mut part = Part::Plain;
@@ -371,7 +371,8 @@ mod tests {
     #[test]
     fn outside_them_the_first_of_each_line_is_found() {
         assert_eq!(places("a\u{a0}=\u{a0}1\nb = 1\nc =\u{a0}1"), [1, 17]);
-        // An unclosed string ends with its line, so the character in the next line is found.
+        // An unclosed string ends with its line, so the non-breaking space in the next line is
+        // outside quotes and is reported.
         assert_eq!(places("a = \"x\n\u{a0}"), [7]);
         assert_eq!(places("a = \"\"\"x\"\"\"\u{a0}"), [11]);
     }

@@ -10,9 +10,10 @@ use super::variables::{RUST_LOG, VARIABLES};
 /// The maximum number of names in one "did you mean" suggestion.
 const MAX_SUGGESTED: usize = 3;
 
-/// Names that other programs use for tcpffee's settings. Each row has the table in which the names
-/// may appear, the foreign names separated by spaces, and the tcpffee keys to suggest. A key of a
-/// different table is given with its full path.
+/// Names that other programs use for tcpffee's settings, for "did you mean" suggestions. Each row
+/// has three parts: the table in which the names may appear, the foreign names separated by spaces,
+/// and the tcpffee keys to suggest. A suggested key that belongs in another table has its full
+/// path.
 const FOREIGN_NAMES: &[(&str, &str, &[&str])] = &[
     (
         "",
@@ -139,15 +140,16 @@ const FOREIGN_NAMES: &[(&str, &str, &[&str])] = &[
     ("peers[]", "port", &["ports"]),
 ];
 
-/// Reports every unknown key in `table` and in its nested tables. `pattern` is the table's path in
-/// the reference, such as `groups.N`, and is empty for the top level.
+/// Reports every unknown key in `table` and in its nested tables. `pattern` is the table's generic
+/// path, such as `groups.N`, and is empty for the top level.
 pub(super) fn report_unknown_keys(table: &Table<'_>, pattern: &str) {
     let known = names_below(pattern);
     if known.is_empty() {
         return; // the table has arbitrary keys, such as the ports in `portmap`
     }
     for (name, entry) in table.entries() {
-        // "N" matches any name, because the operator chooses the names of groups and services.
+        // The placeholder "N", as in `groups.N`, matches any name, because the operator chooses the
+        // names of groups and services.
         let Some(found) = known.iter().find(|&&known| known == name || known == "N") else {
             if pattern == "services.N" && name != "services" && names_below("").contains(&name) {
                 entry.error_at_key(

@@ -39,11 +39,11 @@ macro_rules! variables {
 variables! {
     /// Path of the configuration file; `--config` takes precedence.
     CONFIG_PATH = "TCPFFEE_CONFIG_PATH", "path", "/etc/tcpffee/tcpffee.toml";
-    /// One folder for all files that the process writes. `--state` overrides it, and the next four
-    /// variables override both.
+    /// One folder for the files that the process writes. `--state` overrides it. A variable for a
+    /// single path, such as `TCPFFEE_PID_PATH`, overrides both.
     STATE_DIR = "TCPFFEE_STATE_DIR", "path", "none";
-    /// Path of the PID file. If it is unset, commands first try the systemd unit's PID file,
-    /// `/run/tcpffee/tcpffee.pid`.
+    /// Path of the PID file. If neither this variable nor a state folder is set, commands look for
+    /// `/run/tcpffee/tcpffee.pid`, which the systemd unit uses, before the default path.
     PID_PATH = "TCPFFEE_PID_PATH", "path", "/run/tcpffee.pid";
     /// Where the states of health checks are saved.
     HEALTHCHECK_SAVE_PATH = "TCPFFEE_HEALTHCHECK_SAVE_PATH", "path", "/var/lib/tcpffee/healthcheck_state";
@@ -54,15 +54,17 @@ variables! {
     /// This node's id among the `[[peers]]`. Set it in containers, or if the host's MAC addresses
     /// may change.
     MAC_ADDRESS = "TCPFFEE_MAC_ADDRESS", "MAC address", "found on the interfaces";
-    /// What identifies a client, see docs/SERVICES.md. It must be the same on all nodes.
+    /// What identifies a client at the top level of the file, if `key` is not set there, see
+    /// docs/SERVICES.md. It must be the same on all nodes.
     ///
-    /// A slice of the first message distinguishes users behind one address. With `NONE`, everybody
-    /// is one client, so only one server is active.
+    /// A slice (a byte range) of the first message distinguishes users behind one address. With
+    /// `NONE`, everybody is one client, so only one server is active.
     KEY_TYPE = "TCPFFEE_KEY_TYPE", "`IP`, `IP_WITH_FIRST_MESSAGE_SLICE`, `FIRST_MESSAGE_SLICE`, `NONE`", "IP";
-    /// Offset of the first byte of the key's slice of the first message, counted from 0. Required
-    /// for key types with a slice.
+    /// Offset in a client's first message at which its key starts, counted from 0. Required for the
+    /// `FIRST_MESSAGE_SLICE` key types.
     SLICE_START = "TCPFFEE_KEY_FIRST_MESSAGE_SLICE_START", "0 to 4095", "none";
-    /// Offset just past the last byte of the key's slice. Required for key types with a slice.
+    /// Offset in a client's first message just past the last byte of its key. Required for the
+    /// `FIRST_MESSAGE_SLICE` key types.
     SLICE_END = "TCPFFEE_KEY_FIRST_MESSAGE_SLICE_END", "1 to 4096, greater than the start", "none";
     /// Log levels by module, see docs/LOG.md.
     ///

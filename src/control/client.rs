@@ -22,8 +22,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 const STOPPED_TIMEOUT: Duration = Duration::from_secs(1);
 /// The polling interval while waiting for a stopped (SIGSTOP) process to continue.
 const STOPPED_POLL: Duration = Duration::from_millis(50);
-/// After this time without a response, the client sends a probe request to check whether the
-/// process hangs.
+/// After this time without a response, a command sends a test request on a second connection, to
+/// check whether the running process hangs.
 const PROBE_AFTER: Duration = Duration::from_secs(2);
 /// The timeout for a command's final response. It does not apply to `stop`, which may take all of
 /// `shutdown_grace` and reports its progress.
@@ -114,7 +114,8 @@ pub(crate) enum RequestError {
         /// The command that was already sent to the process, or `None` if nothing was sent.
         sent: Option<Command>,
     },
-    /// The process responds to probes, but did not finish the command in time.
+    /// The process does not hang, because it responds to test requests. But it did not finish the
+    /// command in time.
     #[error("tcpffee{} received `{command}`, but has not responded for {} s; see its log",
         with_pid(*.pid), .limit.as_secs())]
     TimedOut {
@@ -245,9 +246,9 @@ fn send(mut stream: &UnixStream, command: &Command) -> io::Result<()> {
     }
 }
 
-/// Sends an invalid request as a probe, which a working process of any version rejects at once.
-/// Returns `false` only if the probe times out. Any other error means that the process is exiting,
-/// which the pending command will notice.
+/// Tests whether the process responds, by sending an invalid request that a working process of any
+/// version rejects at once. Returns `false` only if this request times out. Any other error means
+/// that the process is exiting, which the caller will notice on its own connection.
 fn is_responsive(socket: &Path) -> bool {
     let probe = || -> io::Result<()> {
         let mut stream = connect(socket)?;

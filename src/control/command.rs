@@ -18,8 +18,8 @@ use super::{ConnectionsFilter, Response, SticksQuery, UNKNOWN_COMMAND};
     expecting = "this version of tcpffee does not know the command, or not in this form"
 )]
 pub(crate) enum Command {
-    /// Report the node's state. The response has one progress line `{"group": ...}` per group, and
-    /// ends with `{"overview": ..., "health": ..., "cluster": {"raft": ..., "peers": ...}}`.
+    /// Report the node's state. The response has one progress line `{"group": ...}` per group. Its
+    /// last line has the fields `overview`, `health`, `cluster` and `services`.
     Status,
     /// Return a page of the stick table.
     Sticks(SticksQuery),
@@ -36,8 +36,8 @@ pub(crate) enum Command {
     Remaining {
         /// The group's id, or its name.
         group: String,
-        /// The group's stick id from an earlier response. It identifies the group even after a
-        /// reload has renumbered or removed it.
+        /// The id by which the stick table refers to the group, taken from an earlier response. It
+        /// identifies the group even after a reload has renumbered or removed it.
         stick_id: Option<u32>,
     },
     /// Report why a client can or cannot connect.
@@ -65,7 +65,7 @@ pub(crate) struct ExplainQuery {
     /// id
     #[arg(value_hint = ValueHint::Other)]
     pub client: String,
-    /// Only this listened port, such as 5280 or udp/53
+    /// Only this listening port, such as 5280 or udp/53
     #[arg(long, value_hint = ValueHint::Other)]
     pub port: Option<String>,
     /// Only this named service

@@ -1,7 +1,7 @@
 //! The requests that `tcpffee sticks import` sends to the running process, and their responses.
 //!
 //! The command first has all lines checked, and only then has them applied, a few thousand lines
-//! per request. The process keeps no state between requests. Other orders can therefore run in
+//! per request. The process keeps no state between requests. Other commands can therefore run in
 //! between, and an interrupted import can be repeated.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,8 +14,8 @@ use super::stick_line::StickLine;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum ImportStep {
-    /// Find the matching groups for each list of another load balancer's servers. The response is
-    /// [`Matches`].
+    /// Find the groups that correspond to HAProxy's servers. Each inner list of `servers` holds the
+    /// servers that an entry of HAProxy's stick table may refer to. The response is [`Matches`].
     Match {
         servers: Vec<Vec<ForeignServer>>,
         service: Option<String>,
@@ -58,8 +58,8 @@ impl std::fmt::Display for ForeignServer {
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Matches {
-    /// For each list of servers in the request, the groups that match it best. All these groups
-    /// belong to one service.
+    /// The groups that best match HAProxy's servers, with one list of groups for each list of
+    /// servers in the request. All these groups belong to one service.
     pub groups: Vec<Vec<String>>,
     pub key: KeyForm,
 }

@@ -5,10 +5,10 @@
 //! end of the stream. `tcpffee disable 2` sends `{"command":{"disable":{"group":"2"}}}` and gets
 //! `{"kind":"done","text":"group 2 (cedar): Up -> Disabled","lines":["this applies …"],"exit":0}`.
 //!
-//! - An `Order` changes something. It goes into the supervisor's queue, and the supervisor carries
-//!   out one order at a time.
-//! - The other commands only read. The thread that serves the client responds to them from a
-//!   `StatusSource`, so they work while the supervisor is busy.
+//! - An `Order`, such as a reload, changes something. It goes into the supervisor's queue, and the
+//!   supervisor carries out one at a time.
+//! - The thread that serves the client handles the other commands itself, so they work while the
+//!   supervisor is busy. Except for `log`, they only read, from a `StatusSource`.
 //!
 //! During an upgrade, clients and processes of different versions talk to each other. To add a
 //! command, add a variant to `Command` or `Order`. An older process responds to it with
@@ -39,11 +39,12 @@ pub use crate::released::control::{Command, Order, PendingOrder, StatusSource, r
 
 /// The text with which the response to an unknown command begins.
 pub const UNKNOWN_COMMAND: &str = "no such request";
-/// The error text with which a witness node responds to commands about groups and sticks.
+/// The error text with which a witness responds to commands about groups and sticks. A witness is a
+/// cluster node that takes part in Raft but serves no clients.
 pub(crate) const WITNESS_REFUSAL: &str =
     "this node is a witness, and has no groups; use one of the proxies";
 
-/// The exit code of a client whose command failed.
+/// The exit code of a command, such as `tcpffee reload`, that has failed or was refused.
 pub const EXIT_FAILED: u8 = 1;
 /// The exit code of a command that found no running process, got no response, or was rejected
 /// because the control socket has too many clients.

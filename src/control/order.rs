@@ -15,11 +15,12 @@ use crate::proxy::Selection;
 use crate::stick_table::AddressFilter;
 use crate::util::node_hosts::with_hosts;
 
-/// The capacity of the supervisor's queue of orders. When the queue is full, senders wait.
+/// The capacity of the queue that carries commands such as reload and stop to the supervisor. When
+/// the queue is full, senders wait.
 pub const MAX_PENDING_ORDERS: usize = 64;
 
-/// The maximum number of responses that wait to be written to one client. Further progress messages
-/// are dropped.
+/// The maximum number of responses that wait to be written to one client of the control socket.
+/// Further progress messages are dropped.
 pub(super) const MAX_PENDING_RESPONSES: usize = 64;
 
 /// Shown at the end of the help of `disable` and `enable`.
@@ -49,9 +50,9 @@ pub(crate) enum Order {
     },
     /// Replace the running program by the installed one; no connection is cut or refused
     ///
-    /// The new process reads the configuration file, and takes over listeners, open connections,
-    /// sticks, orders and statistics. If that fails, the old process continues. The exit code is
-    /// then 6, or 7 if a restart is required.
+    /// The new process reads the configuration file. It takes over listeners, open connections,
+    /// sticks, statistics and the effects of `drain`, `disable` and `enable`. If that fails, the
+    /// old process continues. The exit code is then 6, or 7 if a restart is required.
     Upgrade,
     /// Move the virtual IP and its open connections to another node
     ///
@@ -59,7 +60,8 @@ pub(crate) enum Order {
     /// moved, how long they paused, and which could not move. If the move fails, this node
     /// continues to serve. `tcpffee stop` also tries this move first.
     Evacuate {
-        /// Host of the node to move to; by default the first node that can take the connections
+        /// Host of the node that takes over the connections; by default the first node that is able
+        /// to
         #[arg(long, value_name = "HOST", value_hint = ValueHint::Hostname)]
         to: Option<String>,
         /// Only print whether the move would work now, and which connections could not move
@@ -89,7 +91,7 @@ pub(crate) enum Order {
         /// The group's id, or its name
         #[arg(required_unless_present = "host", default_value = "", hide_default_value = true, value_hint = ValueHint::Other)]
         group: String,
-        /// Instead of GROUP: all groups with a target on this machine, in all services
+        /// Instead of GROUP: all groups with a target on the given machine, in all services
         #[arg(long, value_name = "ADDRESS", conflicts_with = "group", value_hint = ValueHint::Hostname)]
         #[serde(skip)]
         host: Option<String>,
@@ -108,7 +110,7 @@ pub(crate) enum Order {
         /// The group's id, or its name
         #[arg(required_unless_present = "host", default_value = "", hide_default_value = true, value_hint = ValueHint::Other)]
         group: String,
-        /// Instead of GROUP: all groups with a target on this machine, in all services
+        /// Instead of GROUP: all groups with a target on the given machine, in all services
         #[arg(long, value_name = "ADDRESS", conflicts_with = "group", value_hint = ValueHint::Hostname)]
         #[serde(skip)]
         host: Option<String>,
@@ -155,7 +157,7 @@ pub(crate) struct Draft {
 
 impl Order {
     /// Converts a `ReloadWith` without `--dry-run` into `Reload`, which all versions understand.
-    /// Returns other orders unchanged.
+    /// Returns other commands unchanged.
     pub fn plain(self) -> Order {
         match self {
             Order::ReloadWith { dry_run: false, .. } => Order::Reload,
@@ -164,7 +166,7 @@ impl Order {
     }
 }
 
-/// Formats the order as it is typed on the command line.
+/// Formats the command as it is typed on the command line.
 impl std::fmt::Display for Order {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let option = |is_set: &bool, text| if *is_set { text } else { "" };
@@ -246,7 +248,7 @@ pub(crate) fn address_or_network(text: &str) -> Result<String, String> {
     }
 }
 
-/// An order in the supervisor's queue.
+/// A command, such as a reload, that waits in the supervisor's queue.
 #[derive(Debug)]
 pub(crate) struct PendingOrder {
     /// The command that the supervisor must carry out.
@@ -256,7 +258,8 @@ pub(crate) struct PendingOrder {
 }
 
 impl PendingOrder {
-    /// Wraps an order that was triggered by a signal, so that no client waits for its result.
+    /// Wraps a command that was triggered by a signal. No client of the control socket waits for
+    /// its result.
     pub fn from_signal(order: Order) -> PendingOrder {
         PendingOrder {
             order,
@@ -265,11 +268,13 @@ impl PendingOrder {
     }
 }
 
-/// Sends progress messages and one final result to the client that gave an order. If a `Reply` is
-/// dropped without a result, the client gets an error. No method blocks on the client.
+/// Sends a command's progress messages and its final result to the client of the control socket
+/// that sent the command. If a `Reply` is dropped without a result, the client gets an error. No
+/// method blocks on the client.
 #[derive(Debug)]
 pub struct Reply {
-    /// The channel to the client's thread, or `None` if the order has no client, as after a signal.
+    /// The channel to the thread that serves the control socket's client. It is `None` if there is
+    /// no client, as for a command triggered by a signal.
     responses: Option<Sender<Response>>,
     is_finished: bool,
 }
@@ -284,8 +289,8 @@ impl Reply {
         (reply, receiver)
     }
 
-    /// Creates a reply that discards all messages, for an order without a client. The result then
-    /// appears only in the log.
+    /// Creates a reply that discards all messages, for a command that did not come from the control
+    /// socket. The result then appears only in the log.
     pub fn to_nobody() -> Reply {
         Reply {
             responses: None,
@@ -293,8 +298,8 @@ impl Reply {
         }
     }
 
-    /// Returns whether no client waits for the result, as is the case for an order triggered by a
-    /// signal.
+    /// Returns whether no client of the control socket waits for the result, as is the case for a
+    /// command triggered by a signal.
     pub fn is_from_signal(&self) -> bool {
         self.responses.is_none()
     }

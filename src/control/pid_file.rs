@@ -36,8 +36,8 @@ const LOCK_RETRY_PAUSE: Duration = Duration::from_millis(10);
 pub struct PidFile {
     path: PathBuf,
     file: File,
-    /// Whether this process owns the file and removes it on drop. False while the other process of
-    /// an upgrade owns it.
+    /// Whether this process owns the file and removes it on drop. During an upgrade, the old and
+    /// the new process both have the file open, but only the owner may remove it.
     is_own: bool,
     has_write_failed: bool,
 }
@@ -110,9 +110,9 @@ impl PidFile {
                         let path = path.to_owned();
                         return Err(PidFileError::Foreign { path });
                     }
-                    // Set the mode regardless of the umask. Everybody who may use the control
-                    // socket can then read the file, and nobody else can lock it. Ignore errors: a
-                    // file of another user keeps its mode.
+                    // Set the mode explicitly, so that the umask has no effect. The users of the
+                    // control socket can then read the file, and nobody else can lock it. Ignore an
+                    // error, which occurs if the file belongs to another user.
                     let _ = file.set_permissions(Permissions::from_mode(MODE));
                     let mut pid_file = PidFile::shared(path, file.into());
                     pid_file.take_over();
@@ -198,8 +198,8 @@ impl AsFd for PidFile {
 
 impl Drop for PidFile {
     fn drop(&mut self) {
-        // Remove the file before the lock is released, so that the next process that gets the lock
-        // sees that the file is gone.
+        // Remove the file before the lock is released. In the opposite order, a new process could
+        // lock the file in between, and this process would then remove the new process's PID file.
         if self.is_own
             && is_still_at(&self.file, &self.path)
             && let Err(error) = fs::remove_file(&self.path)
@@ -212,12 +212,12 @@ impl Drop for PidFile {
     }
 }
 
-/// Returns whether the file is empty, or contains only a number or zero bytes. Such a file may be
+/// Returns whether the file is empty, or contains only a number or NUL bytes. Such a file may be
 /// overwritten.
 fn has_only_a_pid(file: &File) -> io::Result<bool> {
     let mut bytes = Vec::new();
     let length = file.take(MAX_ZEROS_BYTES).read_to_end(&mut bytes)?;
-    // Accept zero bytes, because some file systems leave zeros in place of the last write after a
+    // Accept NUL bytes, because some file systems leave them in place of the last write after a
     // crash or on a full disk.
     let is_zeros = bytes.iter().all(|byte| *byte == 0);
     bytes.retain(|byte| *byte != 0);

@@ -65,7 +65,7 @@ pub struct ControlSocket {
 struct Server {
     listener: UnixListener,
     clients: Arc<Clients>,
-    /// The sender for the supervisor's queue of orders.
+    /// Queues commands such as reload and stop for the supervisor.
     orders: Sender<PendingOrder>,
     /// Provides the responses to read-only commands. It is unset until the process has finished
     /// starting.
@@ -109,8 +109,8 @@ impl ControlSocket {
             .map_err(|error| ControlError { path, error })
     }
 
-    /// Renames this socket from its temporary name to the real name, which atomically replaces the
-    /// socket of the upgrade's old process.
+    /// Renames this socket from its temporary name to the real name. The new process calls this
+    /// during an upgrade, to replace the old process's socket atomically.
     pub fn take_over(&mut self, pid_file: &PidFile) {
         let path = socket_path(pid_file.path());
         match fs::rename(&self.path, &path) {
@@ -232,8 +232,8 @@ impl Clients {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Reserves a slot for one more client until the result is dropped. Returns `None` if
-    /// `MAX_CLIENTS` clients are being served.
+    /// Counts one more client as being served, until the result is dropped. Returns `None` if
+    /// `MAX_CLIENTS` clients are being served already.
     fn enter(self: &Arc<Clients>) -> Option<ClientSlot> {
         let mut state = self.state();
         if state.count >= MAX_CLIENTS {
@@ -295,11 +295,12 @@ impl Server {
             );
             return;
         };
-        // Tuple fields are dropped in order, so the stream is closed before the slot becomes free.
+        // Tuple fields are dropped in order, so the stream is closed before `slot` stops counting
+        // this client against `MAX_CLIENTS`.
         let client = Arc::new((stream, slot));
         let server = Arc::clone(self);
         let serve = move || {
-            // Only log an error, because it affects no other client.
+            // An error here affects only this one client, so just log it.
             if let Err(error) = server.serve(&client.0) {
                 log::debug!("a client of the control socket was not served: {error}");
             }
@@ -374,8 +375,8 @@ impl Server {
         }
         let (reply, responses) = Reply::new();
         let pending = PendingOrder { order, reply };
-        // If the queue stays full or is closed, the order is dropped. Dropping its `Reply` sends an
-        // error to the client.
+        // If the supervisor's queue stays full or is closed, the command is dropped. Dropping its
+        // `Reply` sends an error to the client.
         drop(self.orders.send_timeout(pending, CLIENT_TIMEOUT));
         forward(stream, &responses)
     }

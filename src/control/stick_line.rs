@@ -33,8 +33,9 @@ pub(crate) struct ExportPage {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ExportPosition {
     pub cursor: String,
-    /// Identifies the table that `cursor` belongs to: the PID, and whether the node serves from its
-    /// own table because it has no leader. If either changes, the cursor is invalid.
+    /// Identifies the stick table that `cursor` belongs to. The fields are the PID of the process,
+    /// and whether the node uses its local fallback table because it has no leader. If either
+    /// changes, the cursor is invalid.
     pub table_id: (u32, bool),
 }
 
@@ -98,8 +99,8 @@ fn fields(line: &str) -> Vec<&str> {
     } else {
         &[',', ';']
     };
-    // Skip empty fields only in space-separated lines. In other lines, skipping an empty group cell
-    // would turn the seconds into the group.
+    // Skip empty fields only in space-separated lines. In other lines, skipping an empty GROUP
+    // field would make the SECONDS field look like the group.
     let fields = line
         .trim_end_matches(separators)
         .split(separators)

@@ -58,8 +58,8 @@ impl Running {
     }
 }
 
-/// Receives the next order as the supervisor would, asserts that it equals `expected`, and returns
-/// its `Reply`.
+/// Receives the next queued command as the supervisor would, asserts that it equals `expected`, and
+/// returns its `Reply`.
 fn take(orders: &Receiver<PendingOrder>, expected: &Order) -> Reply {
     let pending = orders.recv_timeout(LONG).unwrap();
     assert_eq!(pending.order, *expected);
@@ -317,8 +317,8 @@ fn silent_clients_delay_nobody_and_are_bounded() {
             "it waited for silent clients"
         );
     });
-    // Connect more clients than there are slots. The extra clients must be rejected at once, with a
-    // message.
+    // Connect more clients than `MAX_CLIENTS` allows. The extra clients must be rejected at once,
+    // with a message.
     let more: Vec<_> = (0..12).map(|_| running.connect()).collect();
     let turned_away = more.iter().any(|stream| {
         stream
@@ -343,8 +343,8 @@ fn a_client_that_leaves_gives_its_place_back() {
     let mut held = Vec::new();
     for _ in 0..40 {
         let deadline = Instant::now() + LONG;
-        // Retry until the server has a free slot. It notices within a second that earlier clients
-        // have left.
+        // Retry until the server has room for another client. It notices within a second that
+        // earlier clients have left.
         loop {
             let mut stream = running.connect();
             // Ignore a write error, which occurs if the server has already rejected this client.
@@ -411,7 +411,7 @@ impl StatusSource for Fake {
 
 #[test]
 fn status_is_answered_while_the_supervisor_is_busy() {
-    // Never read the order queue, which simulates a busy supervisor.
+    // Never read the supervisor's queue, which simulates a busy supervisor.
     let (running, _orders) = Running::start();
     let response = running.ask(Command::Status).0.unwrap().response;
     assert_eq!(response.kind, ResponseKind::Failed);
@@ -562,8 +562,8 @@ fn a_process_that_is_busy_is_waited_for() {
     thread::scope(|scope| {
         scope.spawn(|| {
             let reply = take(&orders, &Order::Reload);
-            // Delay the result beyond `PROBE_AFTER`, so that the client probes the process and
-            // finds it busy.
+            // Delay the result beyond `PROBE_AFTER`, so that the client checks whether the process
+            // hangs and finds that it is only busy.
             thread::sleep(Duration::from_millis(2_500));
             reply.done("reloaded", Vec::new());
         });

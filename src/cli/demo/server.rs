@@ -68,7 +68,8 @@ impl Server {
         }
     }
 
-    /// Serves the connection in its own thread, as soon as there is a free slot.
+    /// Serves the connection in its own thread. First waits until fewer than `MAX_CONNECTIONS`
+    /// connections are being served.
     fn serve(&self, stream: TcpStream, slots: &Sender<()>, used: &Receiver<()>) {
         if slots.send(()).is_err() {
             return;
@@ -187,8 +188,8 @@ fn protocol(received: &[u8]) -> Protocol {
     }
 }
 
-/// Returns `bytes` with `prompt` inserted at the start of each line. `at_line_start` carries the
-/// position over to the next call.
+/// Returns `bytes` with `prompt` inserted at the start of each line. `at_line_start` tracks across
+/// calls whether the next byte begins a line.
 fn with_prompt(bytes: &[u8], prompt: &[u8], at_line_start: &mut bool) -> Vec<u8> {
     let mut text = Vec::with_capacity(bytes.len() + prompt.len());
     for &byte in bytes {

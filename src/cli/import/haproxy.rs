@@ -1,4 +1,5 @@
-//! Reads a stick table and its servers from HAProxy's admin socket, with `show table` and `show servers state`.
+//! Reads a stick table and its servers from HAProxy's admin socket, with `show table` and
+//! `show servers state`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind, Write};
@@ -205,8 +206,9 @@ fn choose_table(socket: &str, wanted: Option<&str>) -> Result<Table, String> {
         .filter(|it| !it.is_empty())
     {
         let table = Table::parse(line).ok_or_else(|| unexpected(line))?;
-        // Test whether the table stores servers. This filter matches no entry, and HAProxy rejects
-        // it for a table that only counts connections.
+        // Test whether the table stores servers, by filtering on `server_id`. HAProxy rejects the
+        // filter if the table lacks that field. Otherwise it prints only the table's header,
+        // because no id is negative.
         if request(
             socket,
             &format!("show table {} data.server_id lt 0", table.name),
@@ -368,18 +370,19 @@ impl<'t> Server<'t> {
 }
 
 impl ServerRef<'_> {
-    /// Returns the HAProxy servers that this reference may mean. There can be several, because
-    /// HAProxy does not report which backends use a table without servers of its own, such as a
-    /// table in `peers`.
+    /// Returns the HAProxy servers that this reference may mean. There can be several if the table
+    /// belongs to no backend with servers, such as a table in a `peers` section. HAProxy does not
+    /// report which backends use such a table, so the servers of all backends are candidates.
     fn targets(self, servers: &[Server<'_>], table: &str) -> Vec<ForeignServer> {
         let mut found = Vec::from_iter(servers.iter().filter(|it| match self {
             ServerRef::Key(key) => it.has_key(key),
             ServerRef::Id(id) => it.id == id,
             ServerRef::None => false,
         }));
-        // Prefer the servers of the backend that owns the table. A name that this backend lacks may
-        // belong to another backend that shares the table. An id is never looked up in another
-        // backend if this backend has servers, because the same id means a different server there.
+        // Keep only the matches in the backend that owns the table, if there are any. Otherwise
+        // keep the matches in other backends, which may share the table. Ids are an exception: each
+        // backend numbers its own servers, so other backends are ignored if the owner has any
+        // server.
         let is_own = |it: &Server<'_>| it.backend == table;
         if found.iter().any(|it| is_own(it))
             || (matches!(self, ServerRef::Id(_)) && servers.iter().any(is_own))

@@ -99,8 +99,9 @@ fn read_file(path: &Path) -> Result<Input, Failure> {
             break;
         }
     }
-    // Reject a last line that looks truncated: it has no line end and, unlike the line before, no
-    // seconds. A truncated group name could be the name of another group.
+    // Reject the last line if it looks truncated, because a truncated group name could be the name
+    // of another group. The line looks truncated if it lacks both a line end and the SECONDS field,
+    // while the line before has that field.
     if let [.., (_, before), (number, last)] = &input.lines[..]
         && before.seconds.is_some()
         && last.seconds.is_none()
@@ -169,8 +170,10 @@ impl Input {
     }
 
     /// Sorts the lines by time left, longest first, and keeps only the first line for each client.
-    /// With this order, a stick table that is too small gets the most recent clients, and a
-    /// standalone table finds each stick's place in its expiry order at once.
+    ///
+    /// The order has two benefits. If the stick table is too small, it gets the most recently
+    /// active clients. And a standalone table, which keeps its sticks sorted by expiry, can insert
+    /// each stick without searching.
     fn keep_latest(&mut self) {
         self.lines.sort_unstable_by_key(|(number, line)| {
             Reverse((line.seconds.unwrap_or(u64::MAX), *number))

@@ -6,8 +6,8 @@ use crate::cli::output::{Table, bytes, escaped, left, right};
 use crate::config::MacAddress;
 use crate::util::counted;
 
-/// The maximum number of configuration differences between nodes that are listed. Of further
-/// differences, only the count is shown.
+/// The maximum number of configuration differences between nodes that `status` lists. Further
+/// differences are only counted.
 const MAX_SHOWN_DIFFERENCES: usize = 10;
 
 /// The fields of the status response that describe the node's cluster.
@@ -128,7 +128,8 @@ impl Cluster {
         )
     }
 
-    /// Returns the display name for a node id: `this node`, or the node's id and host.
+    /// Returns the display name for a node id: `this node`, or the node's id and host. An id that
+    /// was derived from the host is left out.
     fn node_name(&self, node: &str) -> String {
         let found = self.peers.peers.iter().find(|peer| peer.node == node);
         match found {
@@ -209,8 +210,9 @@ impl Peer {
         }
     }
 
-    /// Returns how many log entries this peer is behind, summed over both Raft groups. Returns `-`
-    /// if this node leads neither group, because only a leader tracks the lag.
+    /// Returns how many log entries this peer is behind. Only a leader tracks the lag, so the
+    /// result is the sum over the Raft logs (stick table, health checks) that this node leads.
+    /// Returns `-` if this node leads neither.
     fn lag(&self) -> String {
         let both = [&self.stick_table, &self.healthchecks];
         let lags = both.into_iter().flatten().filter_map(|member| member.lag);

@@ -7,8 +7,8 @@ use crate::cli::output::{Table, cut, duration, escaped, left, right};
 use crate::config::GroupId;
 use crate::util::counted;
 
-/// If a node has more groups than this, `status` lists only the groups that need attention, and at
-/// most this many.
+/// If a node has more groups than this, `status` by default lists only the groups that need
+/// attention, and at most this many.
 pub(super) const MAX_LISTED_GROUPS: usize = 40;
 /// The maximum line width, in characters, in the list of groups that need attention.
 const MAX_WIDTH: usize = 120;

@@ -240,8 +240,8 @@ impl Node {
         let rates = previous.and_then(|previous| Rates::between(previous, self));
         let (health, rates) = (&self.health, rates.as_ref());
         let is_short = self.groups.len() > MAX_LISTED_GROUPS && *filter == GroupFilter::default();
-        // Recognise the warnings that only repeat the table of groups. They are left out if the
-        // node has many groups or a filter is given.
+        // Recognise the warnings about the status of individual groups, which the table of groups
+        // shows too. These warnings are left out if the node has many groups or a filter is given.
         let is_about_groups = |line: &&String| {
             (line.starts_with("group ")
                 && [" is Draining: ", " is Disabled: ", " the clients of port "]
