@@ -1,4 +1,4 @@
-//! The pages of `tcpffee sticks export`.
+//! Reads the stick table page by page for `tcpffee sticks export`.
 
 use std::collections::HashMap;
 
@@ -17,8 +17,9 @@ const PAGE: PageLimits = PageLimits {
 };
 
 impl Statistics {
-    /// Returns the page of `tcpffee sticks export` that follows the position `after`. Fails if
-    /// sticks could be missing, because an export may be used as a backup.
+    /// Returns the page of `tcpffee sticks export` that follows the position `after`. An export may
+    /// be used as a backup, so this fails if it could be incomplete, for example while the node is
+    /// joining the cluster.
     pub(super) fn export_page(&self, after: Option<&ExportPosition>) -> Result<ExportPage, String> {
         let (generation, table) = (self.sources.proxy.in_force(), &self.sources.table);
         if generation.config.is_witness {
@@ -41,8 +42,8 @@ impl Statistics {
         let names = generation.groups.by_lasting_name().into_iter();
         let groups =
             HashMap::<_, _>::from_iter(names.map(|(name, group)| (group.stick_id, (name, group))));
-        // Format each stick as a line. Skip sticks whose group is no longer configured, because
-        // their clients will get another group anyway.
+        // Format each stick as a line. Skip sticks whose group is no longer configured or whose
+        // service is no longer sticky, because these sticks will not be used anyway.
         let line = |entry: &EntryView| {
             let (name, group) = groups
                 .get(&entry.group)

@@ -20,15 +20,16 @@ pub(crate) struct FileWatch(Mutex<Option<Seen>>);
 struct Seen {
     environment: Environment,
     stamp: Option<FileStamp>,
-    /// The warning about the version of the file that has `stamp`, or `None` if no warning is
-    /// needed. The `OnceLock` is unset while the file is being read.
+    /// The warning that the configuration file, as of `stamp`, differs from the running
+    /// configuration. `None` if no warning is needed. The `OnceLock` is unset while the file is
+    /// being read.
     warning: Arc<OnceLock<Option<String>>>,
 }
 
 impl FileWatch {
-    /// Records that a start or reload has read the configuration file with this `stamp`, and clears
-    /// the warning about a changed file. This also applies to a failed reload, which has its own
-    /// warning.
+    /// Records that a start or reload has read the configuration file, and clears the warning about
+    /// a changed file. `stamp` identifies the version that was read. Call this after a failed
+    /// reload too, because that failure has its own warning.
     pub fn note_read(&self, stamp: Option<FileStamp>, environment: &Environment) {
         let (environment, warning) = (environment.clone(), Arc::new(OnceLock::from(None)));
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(Seen {

@@ -35,7 +35,8 @@ pub(crate) struct Remaining {
     pub everybody: Option<String>,
     /// Reasons why the counts may be too low for now, such as a node that has not replied yet.
     pub doubts: Vec<String>,
-    /// Warnings about clients that are not counted, and that waiting longer would not reveal.
+    /// Warnings that some clients may be missing from the counts. Unlike with `doubts`, waiting
+    /// does not help.
     pub warnings: Vec<String>,
 }
 
@@ -51,8 +52,8 @@ impl Statistics {
             None => generation.groups.find(wanted)?.stick_id,
         };
         let group = generation.groups.of_stick(id);
-        // Count the group's sticks unless the configuration or an order disables it. Ignore failing
-        // health checks, because the clients return when the checks pass again.
+        // Count the group's sticks unless the configuration or an operator has disabled the group.
+        // Ignore failing health checks, because the clients return when the checks pass again.
         let serving = group.filter(|it| it.intended_status().is_usable());
         let mut remaining = Remaining {
             stick_id: id.0,

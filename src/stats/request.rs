@@ -14,8 +14,9 @@ pub const HEALTH_PATH: &str = "/api/v1/health";
 /// The path of the page that reports whether this node should get the traffic.
 pub const READY_PATH: &str = "/api/v1/ready";
 
-/// Returns whether the request target is the health or readiness page. Load balancers probe these
-/// pages, so they are served under any host name, and also for the OPTIONS method.
+/// Returns whether the request target is the health or readiness page. Load balancers use these
+/// pages for their checks, so the pages are served under any host name, and also for the OPTIONS
+/// method.
 pub fn is_probe(target: &str) -> bool {
     matches!(target.split('?').next(), Some(HEALTH_PATH | READY_PATH))
 }
@@ -23,10 +24,11 @@ pub fn is_probe(target: &str) -> bool {
 /// How much of the statistics a request may see, depending on its `Host` header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
-    /// The request may see everything, because its `Host` header names this server.
+    /// The request may see everything, because its `Host` header has an accepted value.
     Full,
-    /// The request may see only the status of the health or readiness page. Its `Host` header names
-    /// another server, so a web page may have sent it through DNS rebinding.
+    /// The request may see only the status of the health or readiness page. Its `Host` header is
+    /// not an accepted name of this host, so an attacker's web page may have sent the request
+    /// through DNS rebinding.
     StatusOnly,
 }
 

@@ -97,8 +97,8 @@ fn respond(statistics: &Statistics, target: &str, access: Access) -> Result<Resp
 }
 
 /// Matches `path` against a route's `pattern`, and returns the value of the pattern's parameter.
-/// Returns an empty string if the pattern has no parameter, and `None` if the path does not match.
-/// Stick keys and group names may contain slashes.
+/// The value may contain slashes if it is a stick key or a group name. Returns an empty string if
+/// the pattern has no parameter, and `None` if the path does not match.
 fn path_parameter<'a>(pattern: &str, path: &'a str) -> Option<&'a str> {
     let Some(at) = pattern.find('{') else {
         return (pattern == path).then_some("");

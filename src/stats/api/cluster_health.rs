@@ -6,8 +6,8 @@ use super::peers::{Peer, Peers};
 use super::raft::{Raft, RaftGroup, RaftRole};
 use crate::config::NoQuorum;
 
-/// The maximum number of separate warnings about settings in which this node's file differs from
-/// the cluster.
+/// The maximum number of warnings that each name a setting whose value differs between this node's
+/// configuration file and the cluster. One extra warning gives the number of further differences.
 const MAX_DIFFERENCES: usize = 20;
 /// The names by which health messages refer to the two Raft groups.
 const STICK_TABLE: &str = "Raft of the stick table";
@@ -18,8 +18,8 @@ pub(super) fn reasons(raft: &Raft) -> Vec<String> {
     let mut reasons = Vec::new();
     let stick_table = raft.stick_table.as_ref();
     let trouble = stick_table.and_then(|group| group.trouble.as_ref());
-    // Report why the cluster rejects this node, unless that text equals the Raft group's `trouble`,
-    // which the loop below reports.
+    // Report why the cluster rejects this node. Skip this if the stick table's Raft group has the
+    // same text as its `trouble`, because the loop below reports that.
     if let Some(node) = &raft.node
         && let Some(why) = node.barred.as_ref().filter(|why| Some(*why) != trouble)
     {
@@ -96,8 +96,8 @@ fn groups(raft: &Raft) -> impl Iterator<Item = (&'static str, &RaftGroup)> {
     stick_table.chain(healthchecks.map(|group| (HEALTH_CHECKS, group)))
 }
 
-/// Returns a reason for the health page if this node is not serving under a leader of the stick
-/// table, so that clients wait or the `no_quorum` policy applies. Otherwise returns `None`.
+/// Returns a reason for the health page if clients must wait for the cluster, or if this node has
+/// lost its quorum and applies the `no_quorum` policy. Otherwise returns `None`.
 fn no_leader_reason(node: &ClusterNode, group: &RaftGroup) -> Option<String> {
     if node.quorum_lost && node.has_lease && node.no_quorum == NoQuorum::Assign {
         let text =
@@ -118,7 +118,8 @@ fn no_leader_reason(node: &ClusterNode, group: &RaftGroup) -> Option<String> {
         ));
     }
     if group.cluster.is_none() || !group.takes_part {
-        return None; // `reasons` already reports both cases
+        // `reasons` already reports that the node has not joined, or does not take part
+        return None;
     }
     if !node.has_lease {
         let who = match group.role {

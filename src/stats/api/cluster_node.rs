@@ -19,22 +19,24 @@ use crate::util::histogram::Histogram;
 /// The maximum number of groups listed in `AgreedState::groups`.
 const MAX_GROUPS: usize = 200;
 
-/// How this node serves clients in the cluster.
+/// This node's state in the cluster: its lease, its pending stick table operations, and the
+/// settings that the cluster has agreed on.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[cfg_attr(test, derive(ToSchema))]
 pub struct ClusterNode {
     /// Whether this node has a lease: the leader's permission to answer from its own copy of the
     /// stick table.
     pub has_lease: bool,
-    /// Whether the cluster has recorded this node's configuration. Until then, new clients wait.
+    /// Whether this node has written its configuration to the cluster's Raft log since it started.
+    /// Until then, new clients wait.
     pub stated: bool,
-    /// Whether no leader has responded for `no_quorum_after`, so that the `no_quorum` policy is in
-    /// effect.
+    /// Whether no leader has responded for `no_quorum_after`. Clients are then treated according to
+    /// the `no_quorum` setting.
     pub quorum_lost: bool,
     /// The `no_quorum` setting: how clients are treated while there is no leader.
     pub no_quorum: NoQuorum,
-    /// The `no_quorum_after` setting: how long this node waits for a leader before `no_quorum`
-    /// applies.
+    /// The `no_quorum_after` setting: how long this node waits for a leader before it treats
+    /// clients according to the `no_quorum` setting.
     pub no_quorum_after_seconds: f64,
     /// Why the cluster rejects this node, which then must not serve clients; null if the node is
     /// not rejected.
@@ -44,14 +46,16 @@ pub struct ClusterNode {
     pub operations_waiting: u64,
     /// Number of batches of operations that this node has proposed and that have no reply yet.
     pub batches_out: u64,
-    /// Number of clients about which this node has newer information than its copy of the stick
-    /// table.
+    /// Number of clients for which this node keeps local state besides the stick table, such as
+    /// open connections or activity that it has not reported to the cluster yet.
     pub records: u64,
     /// Memory used to keep old versions of changed sticks while a snapshot is being written.
     pub snapshot_held_bytes: u64,
-    /// Counters of this node's stick table activity since the process started.
+    /// Counters of this node's stick table activity since the node started. An upgrade does not
+    /// reset them.
     pub counts: NodeCounts,
-    /// Time from proposing a batch of operations to its reply, measured since the process started.
+    /// How long this node's proposed batches of operations took to get a reply, measured since the
+    /// node started.
     pub commit_latency: Latency,
     /// One line for each difference between this node's configuration and the cluster's. After 100
     /// lines, a last line gives the number of further differences.
@@ -81,7 +85,8 @@ pub struct Latency {
 pub struct AgreedState {
     /// The Raft log index at which the agreed state last changed.
     pub index: u64,
-    /// How long a stick is kept after its last activity; 0 until the cluster has agreed on a value.
+    /// How long a stick is kept after its last activity (the top-level `expiration`); 0 until the
+    /// cluster has agreed on a value.
     pub expiration_seconds: f64,
     /// The maximum number of sticks; 0 until the cluster has agreed on a value.
     pub max_entries: u64,
@@ -98,8 +103,8 @@ pub struct AgreedState {
     pub groups_left_out: u64,
     /// The nodes that have reported their configuration to the cluster.
     pub members: Vec<AgreedMember>,
-    /// Number of pending changes, such as a disabled group, that must reach every node before the
-    /// affected clients get a new group.
+    /// Number of changes, such as disabling a group, that may not have reached every node yet.
+    /// Until they have, the affected clients get no new group.
     pub fences: u64,
 }
 
@@ -112,12 +117,12 @@ pub struct AgreedGroup {
     /// Which clients the group serves: all (`Up`), only known clients (`Draining`) or none
     /// (`Disabled`).
     pub status: Status,
-    /// Whether the group takes new clients. It must be Up, and configured on every member that is
-    /// `present`.
+    /// Whether the group may get new clients. It must be Up, and configured on every member that
+    /// the cluster considers present.
     pub takes_new: bool,
     /// The group's share of new clients, relative to the other groups.
     pub weight: u32,
-    /// Whether the group is a backup, which gets new clients only if no other group is Up.
+    /// Whether the group is a backup, which gets new clients only if no main group is available.
     pub backup: bool,
     /// The reason for the group's status; empty if the group is Up.
     pub reason: String,
@@ -133,14 +138,13 @@ pub struct AgreedMember {
     pub host: Option<String>,
     /// A random number that identifies the node's process. It changes with each start.
     pub boot: String,
-    /// Whether the node's configuration is used to decide the status of groups. False after the
-    /// node has been unreachable for long.
+    /// Whether the cluster considers the node present, and therefore uses the node's configuration
+    /// to decide the status of groups. False after the node has been unreachable for a long time.
     pub present: bool,
-    /// Whether the node is registered with the cluster, so that its open connections keep their
-    /// sticks from expiring.
+    /// Whether the cluster relies on the node to report its open connections, which keep their
+    /// sticks from expiring. False after the leader has lost contact with the node.
     pub has_session: bool,
-    /// The Raft log index at which the node last lost its registration (`has_session`); null if it
-    /// never did.
+    /// The Raft log index at which `has_session` last became false; null if it never did.
     pub session_ended_at: Option<u64>,
 }
 

@@ -83,7 +83,7 @@ pub(in crate::stats) struct Connection {
     group: Option<u32>,
     /// The name of the connection's group; null if there is no group yet, or the group has no name.
     group_name: Option<String>,
-    /// The server's address; null until the server is connected.
+    /// The server's address; null until the connection to the server is established.
     target: Option<String>,
     /// Seconds since the connection began.
     age_seconds: f64,

@@ -17,9 +17,9 @@ use crate::util::event_log::Timestamp;
 
 /// Lists failed connections
 ///
-/// Returns this node's most recent connections and UDP sessions that were refused, cut or not
-/// answered, newest first. The node keeps 8 failures per client and 16,384 in total, until it is
-/// restarted or upgraded.
+/// Returns this node's most recent failed connections and UDP sessions, newest first. These were
+/// refused, cut off, or got no response from the server. The node keeps 8 failures per client and
+/// 16,384 in total, until it is restarted or upgraded.
 #[cfg_attr(test, utoipa::path(get, path = "/api/v1/failures", tag = "node",
     params(
         ("limit" = Option<u32>, Query, minimum = 1, maximum = 1000, description = "Most failures; 100 by default"),
@@ -75,9 +75,10 @@ pub(super) struct Failure {
     /// The name of the port's service; null for the service at the top level of the configuration
     /// file.
     service: Option<String>,
-    /// The `label` of the last group that the connection was assigned to; null if it got no group.
+    /// The last group that the connection was assigned to, named as in messages, such as
+    /// `1 (birch)`; null if the connection got no group.
     group: Option<String>,
-    /// The last server that was tried; null if no server was tried.
+    /// The address of the last server that the proxy tried to connect to; null if it tried none.
     target: Option<String>,
     /// The reason why the connection ended, as in the `end=` field of the log.
     end: String,

@@ -25,18 +25,19 @@ use crate::stats::spec::document::{Busy, Refused};
 use crate::stick_table::KeyParts;
 
 /// The number of targets after which a page of groups ends. Each target of a health check is
-/// counted as 16 targets.
+/// weighted as 16 targets, because it is listed with its history of results.
 const TARGETS_PER_PAGE: usize = 8_192;
 /// The maximum number of targets listed for one group.
 const MAX_TARGETS: usize = 1_000;
-/// The maximum number of targets that get a connect-failure metric while its value is 0. Further
-/// targets are included only after a connect has failed.
+/// The maximum number of targets that are listed in the connect-failure metric although they have
+/// had no failure. A target with a failed connect is included regardless of this limit.
 const MAX_TARGETS_IN_METRICS: usize = 10_000;
-/// How long `LastStickExpiries`, the result of scanning the stick table for draining groups, is
-/// cached.
+/// How long the result of a scan of the stick table is cached. The scan finds when each draining
+/// group's last stick expires.
 const EXPIRIES_LIFETIME: Duration = Duration::from_secs(1);
 /// The maximum number of hash table slots that are scanned to find when a draining group's last
-/// stick expires. For a larger stick table, the full `expiration` is reported instead.
+/// stick expires. For a larger stick table, the service's `expiration` setting is reported instead,
+/// as an upper bound.
 const MAX_SEARCHED_SLOTS: usize = 4 << 20;
 
 /// Lists the server groups
@@ -91,8 +92,8 @@ pub fn group(request: &Request<'_>) -> Result<Response, Response> {
     }
 }
 
-/// The state and counters of a server group. Counters begin when the process starts, and continue
-/// across reloads.
+/// The state and counters of a server group. Counters begin when the node starts, and continue
+/// across reloads and upgrades.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[cfg_attr(test, derive(ToSchema))]
 pub struct Group {
@@ -110,7 +111,7 @@ pub struct Group {
     /// Seconds until `slow_start` ends and the group gets its full share of new clients; null if
     /// the group is not in slow start.
     pub slow_start_seconds_left: Option<f64>,
-    /// Whether the group is a backup, which gets new clients only if no other group is Up.
+    /// Whether the group is a backup, which gets new clients only if no main group is available.
     pub backup: bool,
     /// The group's target for each listening port, at most 1,000.
     pub targets: Vec<Target>,
@@ -118,7 +119,7 @@ pub struct Group {
     pub targets_left_out: u64,
     /// Number of sticks that point to this group.
     pub sticks: u64,
-    /// Number of open connections to this group.
+    /// Number of open connections to this group through this node.
     pub connections: u64,
     /// The maximum number of connections to this group through this node (`max_connections`); null
     /// without a limit.
@@ -137,15 +138,15 @@ pub struct Group {
     /// Number of the group's ended connections for each reason. Only reasons that have occurred are
     /// listed.
     pub ended: BTreeMap<String, u64>,
-    /// Whether the group is Draining or Disabled, for whatever reason, and has no sticks or
-    /// connections left.
+    /// Whether the group is Draining or Disabled, for whatever reason, and has no sticks left and
+    /// no connections through this node.
     pub drained: bool,
     /// The progress of the drain; null unless the group is Draining.
     pub draining: Option<Draining>,
     /// The group's health checks, with their results.
     pub healthchecks: Vec<Check>,
-    /// Seconds until the group gets its full share of new clients, for the metrics. 0 after slow
-    /// start has ended, and `None` if `slow_start` is not set.
+    /// Seconds until `slow_start` ends, rounded up, for the metrics. 0 if the group is not in slow
+    /// start, and `None` if `slow_start` is not set.
     #[serde(skip)]
     pub slow_start_seconds: Option<u64>,
     /// The number of failed connects for each distinct target. Filled only for the metrics.
@@ -164,7 +165,7 @@ pub struct Draining {
     pub for_seconds: f64,
     /// Number of sticks that still point to the group.
     pub sticks: u64,
-    /// Number of connections to the group that are still open.
+    /// Number of connections to the group that are still open on this node.
     pub connections: u64,
     /// The longest time until the group has no sticks or connections, provided that no client
     /// returns. Null if there is no such bound: connections are open and there is no
@@ -191,7 +192,8 @@ pub struct Target {
     pub connect_failures: u64,
 }
 
-/// A server group, with the name of its service, its label, and whether it is failing.
+/// A server group, with its service, the name that messages use for the group, and whether it is
+/// failing.
 #[derive(Clone, Debug, Serialize)]
 #[cfg_attr(test, derive(ToSchema))]
 pub(crate) struct ServiceGroup {
@@ -203,8 +205,9 @@ pub(crate) struct ServiceGroup {
     pub service: Option<String>,
     /// The name by which messages refer to the group, such as `mail/192.0.2.20` or `1 (birch)`.
     label: String,
-    /// Whether health checks have taken the group out of service, or a connect to one of its
-    /// targets has failed in the last minute with no success since.
+    /// Whether the group's server is failing. Either health checks have taken the group out of
+    /// service, or a connect to one of its targets has failed in the last minute with no success
+    /// since.
     failing: bool,
 }
 
@@ -398,8 +401,8 @@ impl Statistics {
         })
     }
 
-    /// Returns whether the group has the never-expiring stick that all clients of its service share
-    /// with `key = "everybody"`.
+    /// Returns whether the group has a stick that never expires. With `key = "everybody"`, all
+    /// clients of a service share one such stick.
     fn has_endless_stick(&self, group: &groups::Group) -> bool {
         let service = group.settings.service.name.as_deref();
         let key = KeyParts {

@@ -50,7 +50,8 @@ impl Statistics {
         self.is_rejoining.store(true, Ordering::Release);
         wait();
         self.is_rejoining.store(false, Ordering::Release);
-        // Update the readiness now, while the newly acquired lease is still valid.
+        // Decide the readiness immediately, while the lease that the node has just got from the
+        // Raft leader is still valid.
         self.decide_ready();
     }
 

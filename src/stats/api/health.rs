@@ -28,8 +28,8 @@ use crate::util::node_hosts::with_hosts;
 /// The maximum number of lines about one kind of problem. An extra line gives the number of omitted
 /// lines.
 const MAX_LINES: usize = 20;
-/// The percentage of `stick_table_max_entries` from which the health page warns that the stick
-/// table is nearly full.
+/// The health page warns that the stick table is nearly full when it reaches this percentage of
+/// `stick_table_max_entries`.
 const NEARLY_FULL_PERCENT: u64 = 95;
 /// How long a past event, such as a failed connect or a lost log line, remains a warning on the
 /// health page.
@@ -39,8 +39,8 @@ const RECENT: Duration = Duration::from_secs(60);
 ///
 /// This page is meant for monitoring. All nodes can be unhealthy at once and still serve clients,
 /// so route traffic by `/api/v1/ready` instead. The page is also served for OPTIONS, including
-/// `OPTIONS /`, which is HAProxy's default check. If the `Host` header names another server, the
-/// response has only the status.
+/// `OPTIONS /`, which is HAProxy's default check. If the `Host` header is not an accepted name
+/// (`stats_hosts`), the response shows only the status.
 #[cfg_attr(test, utoipa::path(get, path = "/api/v1/health", tag = "node",
     responses(
         (status = 200, description = "It is healthy", body = Health),
@@ -64,8 +64,8 @@ pub(super) fn probe_response(body: &impl Serialize, is_ok: bool) -> Response {
     response.with_header("Allow", "GET, HEAD, OPTIONS")
 }
 
-/// Replaces the reasons with a note that they are hidden. This is for requests with
-/// [`Access::StatusOnly`], whose `Host` header names another server.
+/// Replaces the reasons with a note that they are hidden. This is for requests whose `Host` header
+/// is not an accepted name of this host ([`Access::StatusOnly`]).
 pub(super) fn hide_reasons(reasons: &mut Vec<String>) {
     if !reasons.is_empty() {
         let text = "not shown, because the Host header names another server (see stats_hosts)";
@@ -187,9 +187,9 @@ impl Statistics {
         );
         let proxy = &self.sources.proxy;
         let (open, most) = (proxy.connections(), proxy.max_connections());
-        // Warn if the process has reached `max_connections`. Do not count the answered UDP sessions
-        // of the busiest service, because a new client of that service can replace one of them, but
-        // nothing else.
+        // Warn if the process has reached `max_connections`. Do not count the busiest service's UDP
+        // sessions that have had just one exchange, because they are closed to make room for new
+        // clients. These are the only sessions that a new client of that service can replace.
         let largest = generation.services.iter().max_by_key(|it| it.load.open());
         if open >= most + largest.map_or(0, |it| it.udp_finished() as u64) {
             warnings.push(format!(
@@ -230,8 +230,8 @@ impl Statistics {
         self.recent_problems().update(count, Instant::now());
     }
 
-    /// Samples the counter of each `RecentProblem` without raising warnings. This is used after an
-    /// upgrade, when the counts so far come from the old process.
+    /// Samples the counter of each `RecentProblem` without raising warnings. Call this after an
+    /// upgrade, so that counts inherited from the old process are not reported as new problems.
     pub(super) fn dismiss_past_problems(&self) {
         self.note_recent_problems();
         for (_, grew_at) in &mut self.recent_problems().0 {
@@ -246,8 +246,8 @@ impl Statistics {
     }
 }
 
-/// Returns a reason for the health page if any port has no group that is Up, so that its new
-/// clients would be refused.
+/// Returns a reason for the health page if a listening port has no group that is Up. New clients of
+/// such a port would be refused.
 fn unserved_ports(generation: &Generation) -> Option<String> {
     let mut groups = generation.groups.iter();
     if groups.all(|group| group.status() != Status::Up) {
@@ -277,8 +277,9 @@ fn groups_not_up(generation: &Generation) -> Vec<String> {
     limited(not_up, line, "groups are not Up")
 }
 
-/// Returns whether the group's server is failing: it fails its health checks, is on hold, or a
-/// client's connect has failed within `RECENT`.
+/// Returns whether the group's server is failing. That is the case if it fails its health checks,
+/// has failed a check with `rise = "manual"` and was not enabled since, or has a target whose last
+/// connect failed within `RECENT`.
 pub(super) fn is_failing(group: &Group, now: Millis) -> bool {
     group.fails_checks()
         || group.is_held()
@@ -317,8 +318,8 @@ fn failed_targets(generation: &Generation, now: Millis) -> Vec<String> {
     )
 }
 
-/// Returns a warning for each host name of a target or of `discover` that has not resolved to an
-/// address yet.
+/// Returns a warning for each host name that has not resolved to an address yet. The names are
+/// those of targets, and those in the `discover` settings of services.
 fn unresolved_names(generation: &Generation) -> Vec<String> {
     let mut lines = BTreeSet::new();
     for service in &generation.config.services {

@@ -73,17 +73,18 @@ pub struct Check {
     /// Number of consecutive failures after which a target is marked as failing.
     pub fall: u32,
     /// Number of consecutive successes after which a target is marked as passing; 0 for
-    /// `rise = "manual"`.
+    /// `rise = "manual"`, with which an operator has to enable the group again.
     pub rise: u32,
     /// The status that the group gets while the check is failing.
     #[cfg_attr(test, schema(example = "Disabled"))]
     pub fall_action: String,
     /// The check's state according to this node's own results: failing if any target is failing.
     pub observation: CheckState,
-    /// The check's state that is applied to the group. In a cluster, the nodes vote on it. On a
-    /// standalone node, it equals `observation`.
+    /// The state of the check that decides the group's status. In a cluster, it is the result of a
+    /// vote among the nodes. On a standalone node, it equals `observation`.
     pub verdict: CheckState,
-    /// The vote of each cluster node that runs this check; empty on a standalone node.
+    /// The state of this check as reported by each cluster node that runs it. These votes decide
+    /// `verdict`. Empty on a standalone node.
     pub votes: Vec<CheckVote>,
     /// The distinct targets that are checked. At most 1,000 are listed per check, and 4,000 for all
     /// checks of a group.
@@ -106,16 +107,17 @@ pub struct CheckTls {
     pub ca_file: Option<String>,
 }
 
-/// One cluster node's vote on the state of a health check.
+/// The state of a health check as one cluster node has reported it. This is the node's vote on
+/// whether the check is failing.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[cfg_attr(test, derive(ToSchema))]
 pub struct CheckVote {
     /// The voting node's id, a MAC address.
     pub node: String,
-    /// The state of the check that the node has last reported.
+    /// The state that the node has last reported for the check.
     pub state: CheckState,
-    /// Whether the vote is included in the decision. This requires that the node is connected, and
-    /// has reported since it connected.
+    /// Whether the node's vote on the health check is counted. This requires that the node is in
+    /// contact with the cluster, and has reported its results since that contact began.
     pub counts: bool,
 }
 

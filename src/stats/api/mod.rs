@@ -5,8 +5,9 @@
 //! document. Fields may be added, but within `v1` no field is renamed or removed. A field with
 //! `serde(skip)` is not part of the API; only [`metrics`](super::metrics) shows it.
 //!
-//! Durations are in seconds, sizes in bytes. Bytes from clients are always escaped alike: printable
-//! ASCII is unchanged, a backslash becomes `\\`, and any other byte becomes `\xNN`.
+//! Durations are in seconds, sizes in bytes. Bytes from clients are always escaped alike: visible
+//! ASCII is unchanged, a backslash becomes `\\`, and any other byte, including a space, becomes
+//! `\xNN`.
 
 pub mod cluster_health; // the cluster's reasons and warnings in /api/v1/health
 pub mod cluster_node; // the field `node` of /api/v1/raft
@@ -52,7 +53,8 @@ use ready::Readiness;
 pub struct Sources {
     /// The process's clock, which supplies the current time for expiries and ages.
     pub clock: Clock,
-    /// The process-wide key type: which parts of a connection identify a client.
+    /// Which parts of a connection identify a client (`TCPFFEE_KEY_TYPE`), in services that have no
+    /// `key` setting.
     pub key_type: KeyType,
     /// The path of the configuration file. `None` if the built-in configuration is used.
     pub config_path: Option<PathBuf>,
@@ -111,8 +113,8 @@ impl std::fmt::Debug for Statistics {
 }
 
 /// Builds a response with one page of a list, as a JSON array. If more entries follow, adds a
-/// `Link` header for the next page, which starts after the group id that `group_of` returns for the
-/// last entry.
+/// `Link` header for the next page. `group_of` returns an entry's group id; the next page starts
+/// after the id of the last entry.
 fn page_response<T: Serialize>(
     path: &str,
     (page, has_more): (Vec<T>, bool),

@@ -40,8 +40,8 @@ pub struct Overview {
     /// This node's id in its cluster, a MAC address; null for a standalone node.
     #[cfg_attr(test, schema(example = "02:00:00:00:00:01"))]
     pub node: Option<String>,
-    /// Which parts of a connection form a client's key: `IP`, `IP_WITH_FIRST_MESSAGE_SLICE`,
-    /// `FIRST_MESSAGE_SLICE` or `NONE`.
+    /// Which parts of a connection form a client's key in services that have no `key` setting:
+    /// `IP`, `IP_WITH_FIRST_MESSAGE_SLICE`, `FIRST_MESSAGE_SLICE` or `NONE`.
     pub key_type: String,
     /// When the process started.
     #[cfg_attr(test, schema(value_type = String, format = DateTime))]
@@ -61,7 +61,7 @@ pub struct Overview {
     pub saves: Saves,
     /// The resources that the process uses.
     pub process: Process,
-    /// The paths of the server's other pages, by name.
+    /// The paths of the other statistics pages, by name.
     pub links: BTreeMap<String, String>,
 }
 
@@ -73,14 +73,15 @@ pub(in crate::stats) struct NodeOverview {
     overview: Overview,
     /// This node's `host` in `[[peers]]`; null for a standalone node.
     host: Option<String>,
-    /// Whether this node is a witness, which votes in the cluster but serves no clients.
+    /// Whether this node is a witness, which takes part in Raft but serves no clients.
     witness: bool,
-    /// Number of connections since the process started that were refused, or whose server could not
-    /// be connected.
+    /// Number of connections that were refused, or that failed before they reached a server. The
+    /// count begins when the node starts.
     failed: u64,
 }
 
-/// The node's connection and traffic totals. Counters begin when the process starts.
+/// The node's connection and traffic totals. Counters begin when the node starts, and continue
+/// across upgrades.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[cfg_attr(test, derive(ToSchema))]
 pub struct Totals {
@@ -99,10 +100,12 @@ pub struct Totals {
     /// How often the node stopped accepting connections for a moment, because descriptors or memory
     /// ran out.
     pub accept_pauses: u64,
-    /// Number of connections whose first message did not arrive in time to supply its part of the
-    /// key. Their key is only the client's address.
+    /// Number of connections whose first message did not supply the client's key within
+    /// `first_message_timeout`. Such a connection uses only the client's address as its key, or is
+    /// refused if `strict_clients` is set.
     pub slice_timeouts: u64,
-    /// Number of failed connects to targets. Each retry is counted separately.
+    /// Number of connects that failed because of the target, not because of this host. Each retry
+    /// is counted separately.
     pub connect_failures: u64,
     /// The UDP counters. UDP sessions and their bytes are also included in the other totals.
     pub udp: Udp,
@@ -132,7 +135,8 @@ pub struct Totals {
     pub client_rates_forgotten: u64,
 }
 
-/// Counters of UDP sessions and datagrams. They begin when the process starts.
+/// Counters of UDP sessions and datagrams. They begin when the node starts, and continue across
+/// upgrades.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 #[cfg_attr(test, derive(ToSchema))]
 pub struct Udp {
@@ -146,12 +150,13 @@ pub struct Udp {
     pub datagrams_in: u64,
     /// Number of datagrams relayed from targets to clients.
     pub datagrams_out: u64,
-    /// Number of received datagrams that were dropped, because their session was refused or a queue
-    /// was full.
+    /// Number of received datagrams that were not relayed, for example because their session was
+    /// refused or a queue was full.
     pub datagrams_dropped: u64,
 }
 
-/// The size and counters of the stick table. Counters begin when the process starts.
+/// The size and counters of the stick table. On a standalone node, counters begin when the node
+/// starts. In a cluster, they cover the whole cluster, except `hits` and `refusals`.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[cfg_attr(test, derive(ToSchema))]
 pub struct Sticks {
@@ -159,17 +164,18 @@ pub struct Sticks {
     pub entries: u64,
     /// The maximum number of sticks (`stick_table_max_entries`).
     pub max_entries: u64,
-    /// How long a stick is kept after its last activity (`expiration`).
+    /// How long a stick is kept after its last activity (the top-level `expiration`).
     pub expiration_seconds: f64,
     /// How often a client without a valid stick was assigned to a group.
     pub assignments: u64,
     /// Number of connections whose client already had a valid stick.
     pub hits: u64,
-    /// Number of valid sticks that were moved to another group, because their group was Disabled,
-    /// removed or unreachable.
+    /// Number of valid sticks that were moved to another group, for example because their group was
+    /// Disabled, removed or unreachable.
     pub reassignments: u64,
-    /// Number of new sticks that were moved because the first group chosen was full, could not be
-    /// connected, or cannot serve the client (`transparent`).
+    /// Number of new sticks that were moved because the client's first connection could not use the
+    /// chosen group. The group was full or unreachable, or could not be reached from the client's
+    /// own address (`transparent`).
     pub moves: u64,
     /// Number of sticks that have expired.
     pub expiries: u64,
@@ -179,7 +185,8 @@ pub struct Sticks {
     pub refusals: u64,
 }
 
-/// The results of configuration reloads since the process started.
+/// The results of configuration reloads since the node started. An upgrade does not reset the
+/// counters.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[cfg_attr(test, derive(ToSchema))]
 pub struct Reloads {
@@ -201,7 +208,8 @@ pub struct Reloads {
     pub in_force_since: Timestamp,
 }
 
-/// The results of saving the stick table to disk since the process started.
+/// The results of saving the stick table to disk since the node started. In a cluster, the counters
+/// stay 0, because the Raft log stores the sticks.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 #[cfg_attr(test, derive(ToSchema))]
 pub struct Saves {

@@ -50,16 +50,17 @@ pub struct Peer {
     /// Whether the peer is connected to this node in at least one Raft group. Always true for this
     /// node's own entry.
     pub connected: bool,
-    /// The newest version of the Raft log's command format that the peer supports; null until it
-    /// has reported a version.
+    /// The newest format version of Raft log commands that the peer supports; null until the peer
+    /// has reported it.
     pub version: Option<u16>,
     /// Why the peer and this node reject each other's connections; null if there is no conflict.
     pub conflict: Option<String>,
-    /// Whether the peer's configuration is used to decide the status of groups. This requires that
-    /// the peer has reported its configuration, and has not been unreachable for long.
+    /// Whether the cluster considers the peer present, and therefore uses the peer's configuration
+    /// to decide the status of groups. The peer must have reported its configuration, and must not
+    /// have been unreachable for a long time.
     pub present: bool,
-    /// Whether the peer is registered with the cluster, so that its open connections keep their
-    /// sticks from expiring.
+    /// Whether the cluster relies on the peer to report its open connections, which keep their
+    /// sticks from expiring. False after the leader has lost contact with the peer.
     pub has_session: bool,
     /// The peer's state in the Raft group of the stick table.
     pub stick_table: Member,
@@ -81,8 +82,8 @@ pub(in crate::stats) struct Nodes {
 struct PeerWithRole {
     #[serde(flatten)]
     peer: Peer,
-    /// Whether this node's configuration marks the peer as a witness, which votes but serves no
-    /// clients.
+    /// Whether this node's configuration marks the peer as a witness, which takes part in Raft but
+    /// serves no clients.
     witness: bool,
 }
 

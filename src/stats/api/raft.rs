@@ -54,7 +54,7 @@ pub struct RaftGroup {
     pub term: u64,
     /// The leader's node id; null if this node currently has no leader.
     pub leader: Option<String>,
-    /// How often this node has seen a new leader since the process started.
+    /// How often this node has seen a new leader since the node started.
     pub leader_changes: u64,
     /// This node's incarnation: the id of its data directory, and how often the node has started
     /// with that directory.
@@ -73,10 +73,10 @@ pub struct RaftGroup {
     pub log_entries: u64,
     /// The size of the Raft log in memory.
     pub log_bytes: u64,
-    /// The cluster's clock, in seconds. The time is stored in the Raft log, so it is the same on
-    /// all nodes.
+    /// This node's latest reading of the cluster's shared clock, in seconds. The leader distributes
+    /// that clock through the Raft log and heartbeats.
     pub time_seconds: f64,
-    /// The newest version of the Raft log's command format that all members support.
+    /// The newest format version of Raft log commands that all members support.
     pub version: u16,
     /// The last log index that the newest snapshot covers; null without a snapshot.
     pub snapshot: Option<u64>,
@@ -92,15 +92,15 @@ pub struct RaftGroup {
     pub trouble: Option<String>,
     /// Number of this node's proposals that wait to be sent to the leader.
     pub proposals_waiting: u64,
-    /// Number of proposals from all nodes that wait for their result on this node, because it is
-    /// the leader.
+    /// Number of proposals, from any node, for which this node as the leader has yet to return a
+    /// result.
     pub proposals_at_leader: u64,
     /// Counters of this Raft group since the process started.
     pub counts: RaftCounts,
-    /// The nodes that this node rejects, or is rejected by. This node's own id is listed if another
-    /// node uses the same id.
+    /// The nodes with which this node cannot connect, because one side rejects the other. This
+    /// node's own id is listed if another node uses the same id.
     pub conflicts: Vec<Conflict>,
-    /// The members of the cluster, including this node.
+    /// The voters and learners of the Raft group. This node is included only while it is a member.
     pub members: Vec<Member>,
 }
 
@@ -148,12 +148,12 @@ pub struct RaftCounts {
     pub answered: u64,
     /// How often this node has resent a proposal.
     pub sent_again: u64,
-    /// Number of this node's proposed commands that got no result, because they timed out or were
-    /// refused.
+    /// Number of commands that this node has proposed without getting a result. They timed out,
+    /// found the queue full, or were refused.
     pub unanswered: u64,
 }
 
-/// Another node that this node rejects or is rejected by, with the reason.
+/// A node with which this node cannot connect, because one side rejects the other.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[cfg_attr(test, derive(ToSchema))]
 pub struct Conflict {
@@ -198,8 +198,8 @@ pub struct Member {
     /// The member's last known incarnation: the id of its data directory, and how often it has
     /// started.
     pub life: Option<String>,
-    /// The newest version of the Raft log's command format that the member supports; null until it
-    /// has reported a version.
+    /// The newest format version of Raft log commands that the member supports; null until the
+    /// member has reported it.
     pub version: Option<u16>,
     /// The connections between the member and this node; empty for this node's own entry.
     pub links: Vec<Link>,

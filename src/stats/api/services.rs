@@ -38,8 +38,8 @@ pub(in crate::stats) struct ServiceSummary {
     pub groups: u64,
     /// Number of the service's groups that are Up.
     pub groups_up: u64,
-    /// Number of the service's groups that fail their health checks or clients' connects
-    /// (`failing`), whatever their status.
+    /// Number of the service's groups whose server is failing, whatever the group's status. A
+    /// server is failing if it fails its health checks, or a recent connect to it has failed.
     groups_failing: u64,
     /// Number of sticks that point to the service's groups.
     sticks: u64,
@@ -49,7 +49,8 @@ pub(in crate::stats) struct ServiceSummary {
     takes_new_clients: bool,
 }
 
-/// Builds a summary that attributes all of the node's groups to the unnamed top-level service.
+/// Builds a summary from node-wide totals, as if all groups belonged to the unnamed top-level
+/// service.
 impl From<&Totals> for ServiceSummary {
     fn from(totals: &Totals) -> ServiceSummary {
         ServiceSummary {

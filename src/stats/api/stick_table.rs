@@ -16,9 +16,9 @@ use crate::stats::spec::document::{Busy, Refused};
 use crate::stick_table::listing::EntryView;
 use crate::stick_table::{AddressFilter, ClientIp, Cursor, Key, KeyRef, PageLimits};
 
-/// A page of sticks ends when the slices (the parts of keys taken from first messages) reach this
-/// total size. The limit is needed because clients control the slices, and each byte can take ten
-/// bytes in JSON.
+/// The maximum total size of the key slices on one page of sticks. A slice is the part of a key
+/// that is taken from the client's first message. The limit is needed because clients control the
+/// slices, and each byte can take ten bytes in JSON.
 const SLICE_BYTES_PER_PAGE: usize = 128 * 1_024;
 /// The maximum number of hash table slots that are scanned for one page of sticks, whether or not
 /// they match the filter.
@@ -102,15 +102,16 @@ pub struct StickPage {
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[cfg_attr(test, derive(ToSchema))]
 pub struct Stick {
-    /// The client's key: its address, followed by a slash and the `slice` if there is one. In a
-    /// named service, the key begins with the service's name and `@`.
+    /// The client's key: its address, then a slash and the part taken from its first message
+    /// (`slice`), if there is one. In a named service, the key begins with the service's name and
+    /// `@`.
     #[cfg_attr(test, schema(example = "192.0.2.77/LOGIN\\x00"))]
     pub key: String,
-    /// The client's address, or its network if `key_ipv6_prefix` is set; `*` if the key contains no
-    /// address.
+    /// The client's address, or its IPv6 network if `key_ipv6_prefix` is set; `*` if the service
+    /// does not identify clients by address.
     pub ip: String,
-    /// The part of the key that is taken from the client's first message; null if the key is only
-    /// the address.
+    /// The part of the key that is taken from the client's first message; null if the key has no
+    /// such part.
     pub slice: Option<String>,
     /// The id of the client's group.
     pub group: u32,
@@ -125,10 +126,9 @@ pub struct Stick {
     /// stick has expired but is not removed yet.
     pub expires_in_seconds: Option<f64>,
     /// Number of the client's open connections. In a cluster, this is instead the number of nodes
-    /// on which the client has connections.
+    /// that have reported open connections of the client to the Raft log.
     pub connections: u32,
-    /// Whether the stick is still provisional, which means that none of the client's connections
-    /// has reached the group yet.
+    /// Whether the stick is so new that none of the client's connections has reached the group yet.
     pub provisional: bool,
 }
 

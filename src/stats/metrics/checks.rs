@@ -57,8 +57,9 @@ fn by_check(node: &Snapshot, out: &mut Series<'_>, state: fn(&Check) -> CheckSta
     out.limited(MAX_SERIES, ["group", "check", "kind"], &[], &series, None);
 }
 
-/// Writes one series for each target of each health check. `parts` is how often the metric calls
-/// this function; the calls share the limit [`MAX_SERIES`] equally.
+/// Writes one series for each target of each health check. A metric may call this function several
+/// times with different `fixed` labels. `parts` is the number of those calls, which share the limit
+/// [`MAX_SERIES`] equally.
 fn by_target(
     node: &Snapshot,
     out: &mut Series<'_>,

@@ -193,10 +193,10 @@ impl Series<'_> {
         self.sample("_count", labels, histogram.count());
     }
 
-    /// Writes the entries of `series`, each with its label values and its count, as at most `most`
-    /// series. Entries that do not fit, and the count `rest`, are summed into one series labelled
-    /// `other`. `names` are the names of the entries' labels. The labels in `fixed` are added to
-    /// every series.
+    /// Writes one series for each entry of `series`, but at most `most` series in total. Each entry
+    /// holds a count and the values for the labels in `names`. The entries beyond the limit are
+    /// summed into one series labelled `other`, which also includes the count `rest`. The labels in
+    /// `fixed` are added to every series.
     pub fn limited<const N: usize>(
         &mut self,
         most: usize,

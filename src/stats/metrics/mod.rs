@@ -87,8 +87,8 @@ impl Snapshot {
         }
     }
 
-    /// Returns the metrics in Prometheus' text format. `tcpffee_ready` is set from `is_healthy`,
-    /// because real readiness depends on earlier decisions, which a snapshot does not contain.
+    /// Returns the metrics in Prometheus' text format. A snapshot does not contain the node's
+    /// readiness, so `tcpffee_ready` gets the value of `is_healthy`.
     pub fn to_text(&self) -> String {
         self.text(self.is_healthy, None)
     }

@@ -24,10 +24,10 @@ use crate::stats::request::Access;
 use crate::stats::response::{Response, accepts_gzip};
 use crate::util::threads;
 
-/// The number of connections from the event loop to the backend, and thus of requests handled at
-/// once. Each connection has a handler thread.
+/// The number of connections from the event loop to the internal tiny_http server, and thus of
+/// requests handled at once. Each connection has a handler thread.
 pub const CONNECTIONS: usize = 4;
-/// The internal header with which the event loop marks a request to the backend as
+/// The internal header with which the event loop marks a request to tiny_http as
 /// [`Access::StatusOnly`].
 pub const STATUS_ONLY: &str = "X-Status-Only";
 /// The maximum number of threads that tiny_http starts: one that accepts, a pool of four, and
@@ -35,7 +35,7 @@ pub const STATUS_ONLY: &str = "X-Status-Only";
 const LIBRARY_THREADS: usize = 1 + 4 + CONNECTIONS;
 /// How long to wait for tiny_http's threads to start.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
-/// How many alternative names are tried for the private directory of the backend's socket, if a
+/// How many alternative names are tried for the private directory of tiny_http's Unix socket, if a
 /// name is taken.
 const MAX_NAMES: u32 = 100;
 
@@ -45,17 +45,19 @@ pub struct Backend {
     /// The tiny_http server. It is `None` only during `drop`.
     server: Option<Arc<tiny_http::Server>>,
     threads: Vec<JoinHandle<()>>,
-    /// An `O_PATH` handle to the listening socket's file, which has been unlinked. `drop` connects
-    /// through this handle.
+    /// An `O_PATH` handle to the file of tiny_http's listening socket. The file has been unlinked,
+    /// so `drop` needs this handle to connect to the socket and wake the accepting thread.
     socket: File,
-    /// A handle to the socket's removed directory. It stays open because the socket's path may go
-    /// through this descriptor, and tiny_http uses that path again when it shuts down.
+    /// A handle to the directory that held tiny_http's socket. The socket's path may go through
+    /// this descriptor (`/proc/self/fd/N/socket`), and tiny_http connects to that path when it
+    /// shuts down. The handle therefore stays open, although the directory has been removed.
     _directory: File,
 }
 
 impl Backend {
-    /// Starts the backend, and returns it with `CONNECTIONS` streams that are connected to it. The
-    /// backend's socket exists only during this call, in a new directory below `directory`.
+    /// Starts tiny_http and the handler threads, and returns them with `CONNECTIONS` streams that
+    /// are connected to tiny_http. Its Unix socket has a path only during this call, in a new
+    /// directory below `directory`.
     ///
     /// # Errors
     /// Fails if the directory, the socket or a thread cannot be created.
@@ -112,9 +114,9 @@ impl Drop for Backend {
             // Ignore the result: a panic in the thread would already have ended the process.
             let _ = thread.join();
         }
-        // Connect to the socket through /proc, to wake and end tiny_http's accepting thread.
-        // tiny_http tries that itself when dropped, but uses the socket's path, which no longer
-        // exists. Without /proc, the thread remains until the process ends.
+        // Drop tiny_http, and connect to its socket through /proc, which wakes and ends its
+        // accepting thread. tiny_http's own attempt to connect fails, because the socket's path no
+        // longer exists. Without /proc, the thread remains until the process ends.
         drop(self.server.take());
         let _ = UnixStream::connect(format!("/proc/self/fd/{}", self.socket.as_raw_fd()));
     }
@@ -173,8 +175,8 @@ impl PrivateDirectory {
         }
     }
 
-    /// Returns the path for the backend's socket in this directory. If the plain path is too long
-    /// for a Unix socket, returns a path through `open_directory` in `/proc/self/fd`.
+    /// Returns the path for tiny_http's Unix socket in this directory. If the plain path is too
+    /// long for a Unix socket, returns a path through `open_directory` in `/proc/self/fd`.
     fn socket_path(&self, open_directory: &File) -> PathBuf {
         let path = self.0.join("socket");
         if path.as_os_str().len() <= UnixPath::MAX_BYTES {

@@ -16,27 +16,27 @@ use super::request_head::RequestHead;
 use super::request_queue::Priority;
 use crate::stats::request::Access;
 
-/// The maximum size of one response from the backend. The handlers keep their responses far
-/// smaller.
+/// The maximum size of one response from the internal tiny_http server. The handlers keep their
+/// responses far smaller.
 pub const MAX_RESPONSE_BYTES: usize = 64 << 20;
-/// The poll token of the first backend connection. The other backend connections use the following
-/// tokens.
+/// The poll token of the first connection to the internal tiny_http server. The other connections
+/// to it use the following tokens.
 pub const FIRST_TOKEN: usize = 2;
-/// The maximum size of one read from a backend connection.
+/// The maximum size of one read from a connection to the internal tiny_http server.
 const READ_BYTES: usize = 64 * 1_024;
-/// The minimum interval between two starts of the backend.
+/// The minimum interval between two starts of the internal tiny_http server.
 const RESTART_PAUSE: Duration = Duration::from_secs(1);
-/// The minimum interval between two logged backend errors, so that a lasting fault does not fill
-/// the log.
+/// The minimum interval between two logged errors about the internal tiny_http server, so that a
+/// lasting fault does not fill the log.
 const LOG_PAUSE: Duration = Duration::from_secs(60);
 
 /// Owns the backend (the tiny_http server that runs the handlers) and the event loop's connections
 /// to it.
 pub struct BackendPool {
-    /// The connections to the backend. They must be dropped before `backend`, whose threads end
-    /// only when their connections close.
+    /// The connections to the tiny_http server. They must be dropped before `backend`, whose
+    /// threads end only when their connections close.
     connections: Vec<Connection>,
-    /// The running backend. `None` from a failure until the restart.
+    /// The running tiny_http server. `None` from a failure until the restart.
     backend: Option<Backend>,
     restart_at: Instant,
     log_again: Option<Instant>,
@@ -45,11 +45,11 @@ pub struct BackendPool {
 }
 
 impl BackendPool {
-    /// Starts a backend that calls `handler`, and connects to it. The backend's socket is created
-    /// briefly below `directory`.
+    /// Starts a tiny_http server that calls `handler`, and connects to it. The server's Unix socket
+    /// is created briefly below `directory`.
     ///
     /// # Errors
-    /// Fails if the backend cannot be started.
+    /// Fails if tiny_http cannot be started.
     pub fn start(
         registry: &Registry,
         directory: PathBuf,
@@ -68,7 +68,8 @@ impl BackendPool {
         Ok(pool)
     }
 
-    /// Restarts the backend if it has failed and `RESTART_PAUSE` has passed since its last start.
+    /// Restarts the tiny_http server if it has failed and `RESTART_PAUSE` has passed since its last
+    /// start.
     pub fn restart_if_due(&mut self, registry: &Registry, now: Instant) {
         if self.backend.is_none()
             && self.restart_at <= now
@@ -78,14 +79,14 @@ impl BackendPool {
         }
     }
 
-    /// Returns the time at which the failed backend should be restarted, or `None` while the
-    /// backend is running.
+    /// Returns the time at which the failed tiny_http server should be restarted, or `None` while
+    /// it is running.
     pub fn restart_time(&self) -> Option<Instant> {
         self.backend.is_none().then_some(self.restart_at)
     }
 
-    /// Shuts down the backend after a connection to it has failed with `error`. Returns the clients
-    /// whose requests were in progress.
+    /// Shuts down the tiny_http server after a connection to it has failed with `error`. Returns
+    /// the clients whose requests were in progress.
     pub fn shut_down_after(&mut self, error: &io::Error, now: Instant) -> Vec<ClientId> {
         let text = format!("the connection to its backend broke; restarting the backend: {error}");
         self.log_error(&text, now);
@@ -99,7 +100,7 @@ impl BackendPool {
         waiting
     }
 
-    /// Returns the number of requests that the backend is currently handling.
+    /// Returns the number of requests that the tiny_http server is currently handling.
     pub fn busy(&self) -> usize {
         let connections = self.connections.iter();
         connections
@@ -107,8 +108,8 @@ impl BackendPool {
             .count()
     }
 
-    /// Returns the index of a free backend connection for a request of this priority, or `None` if
-    /// all are busy. The last connection is reserved for high-priority requests.
+    /// Returns the index of a free connection to tiny_http for a request of this priority, or
+    /// `None` if there is none. The last connection is reserved for high-priority requests.
     pub fn free(&self, priority: Priority) -> Option<usize> {
         let usable = match priority {
             Priority::High => self.connections.len(),
@@ -119,7 +120,7 @@ impl BackendPool {
             .position(Connection::is_free)
     }
 
-    /// Returns the backend connection with index `at`, or `None` while the backend is down.
+    /// Returns the connection to tiny_http that has index `at`, or `None` while tiny_http is down.
     pub fn connection(&mut self, at: usize) -> Option<&mut Connection> {
         self.connections.get_mut(at)
     }
@@ -160,19 +161,21 @@ impl BackendPool {
 
 impl Drop for BackendPool {
     fn drop(&mut self) {
-        // Close the connections before the backend is dropped, because its threads end only when
-        // their connections are closed.
+        // Close the connections before the tiny_http server is dropped, because its threads end
+        // only when their connections are closed.
         self.connections.clear();
     }
 }
 
-/// A connection from the event loop to the backend. It carries one request at a time.
+/// A connection from the event loop to the internal tiny_http server. It carries one request at a
+/// time.
 pub struct Connection {
     stream: UnixStream,
     exchange: Option<Exchange>,
 }
 
-/// A request in progress on a backend connection, with the part of the response that has arrived.
+/// A request in progress on a connection to tiny_http, with the part of the response that has
+/// arrived.
 struct Exchange {
     client: ClientId,
     is_head: bool,
@@ -186,8 +189,8 @@ impl Connection {
         self.exchange.is_none()
     }
 
-    /// Prepares this client's request for the backend; `advance` writes it. The connection must
-    /// have no request in progress.
+    /// Prepares this client's request for sending to tiny_http; `advance` writes it. The connection
+    /// must have no request in progress.
     pub fn send(&mut self, client: ClientId, head: &RequestHead) {
         let method = if head.is_head { "HEAD" } else { "GET" };
         let encoding = match head.accepts_gzip {
@@ -250,8 +253,8 @@ impl Connection {
         Ok(exchange.map(|exchange| (exchange.client, exchange.response)))
     }
 
-    /// Checks a backend connection that has no request in progress. Any received data or EOF is an
-    /// error.
+    /// Checks a connection to tiny_http that has no request in progress. Any received data or EOF
+    /// is an error.
     fn check_idle(&mut self) -> io::Result<Option<(ClientId, Vec<u8>)>> {
         match self.stream.read(&mut [0]) {
             Ok(0) => Err(ErrorKind::UnexpectedEof.into()),

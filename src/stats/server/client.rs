@@ -1,5 +1,5 @@
 //! Handles one client connection of the statistics server: reads the request head, waits for the
-//! backend's response, and writes the response. Each phase has a timeout.
+//! handler's response, and writes the response. Each phase has a timeout.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{IpAddr, Shutdown};
@@ -13,7 +13,7 @@ use crate::stats::response::Response;
 /// The timeout for receiving a complete request head. It starts at the accept, or for later
 /// requests at their first byte.
 const REQUEST_LIMIT: Duration = Duration::from_secs(5);
-/// How long a client's request may wait for the backend's response.
+/// How long a client's request may wait for the handler's response.
 const WAIT_LIMIT: Duration = Duration::from_secs(10);
 /// The time that a client has for reading the whole response.
 const RESPONSE_LIMIT: Duration = Duration::from_secs(10);
@@ -33,7 +33,8 @@ const MAX_REQUESTS: u32 = 1_000;
 pub struct ClientId {
     /// The client's index in `EventLoop::clients`.
     pub slot: usize,
-    /// The client's serial number, which reveals whether another client has taken over the slot.
+    /// The client's serial number. It reveals whether a later client has taken over the index
+    /// `slot`.
     pub serial: u64,
 }
 
@@ -59,7 +60,7 @@ pub struct Client {
 enum Phase {
     /// The request head is being received.
     Reading,
-    /// The request is complete, and the client waits for the backend's response.
+    /// The request is complete, and the client waits for the handler's response.
     Waiting { is_head: bool, keep_alive: bool },
     /// The response is being written to the client.
     Writing {
@@ -82,10 +83,10 @@ enum AfterResponse {
 
 /// The result of [`Client::advance`].
 pub enum Progress {
-    /// Nothing more can be done now: the socket would block, or the backend's response has not
+    /// Nothing more can be done now: the socket would block, or the handler's response has not
     /// arrived.
     Blocked,
-    /// A complete request has arrived, and must be queued for the backend.
+    /// A complete request has arrived, and must be queued for a handler thread.
     Request(RequestHead),
     /// The connection has ended, and the client must be removed.
     Closed,
@@ -95,11 +96,12 @@ pub enum Progress {
 /// clients in an earlier variant are closed first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Stage {
-    /// The client has not sent a complete request.
+    /// The client has no request in progress: it has not sent a complete request, is idle between
+    /// requests, or is about to be closed.
     Request,
     /// The client has not read its whole response yet.
     Response,
-    /// The client waits for the backend's response.
+    /// The client waits for the handler's response. Such a client is never closed to make room.
     Waiting,
 }
 
@@ -174,8 +176,8 @@ impl Client {
         }
     }
 
-    /// Starts sending the backend's raw `response` to the client. Does nothing unless the client is
-    /// waiting for a response.
+    /// Starts sending `response`, the handler's serialised HTTP response, to the client. Does
+    /// nothing unless the client is waiting for a response.
     pub fn respond(&mut self, response: Vec<u8>, now: Instant) {
         let Phase::Waiting { keep_alive, .. } = self.phase else {
             return;
@@ -193,7 +195,7 @@ impl Client {
         self.send(response, then, now);
     }
 
-    /// Starts sending the error `response` to a client that waits for the backend. The connection
+    /// Starts sending the error `response` to a client that waits for the handler. The connection
     /// is closed afterwards.
     pub fn refuse(&mut self, response: Response, now: Instant) {
         if let Phase::Waiting { is_head, .. } = self.phase {
@@ -329,7 +331,8 @@ enum ReadResult {
     Ended,
 }
 
-/// Inserts a `Connection` header that matches `then` after the status line of `response`.
+/// Inserts a `Connection` header after the status line of `response`. Its value is `keep-alive` or
+/// `close`, depending on `then`.
 fn with_connection_header(mut response: Vec<u8>, then: AfterResponse) -> Vec<u8> {
     let header: &[u8] = match then {
         AfterResponse::KeepAlive => b"Connection: keep-alive\r\n",

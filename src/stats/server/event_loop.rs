@@ -1,5 +1,5 @@
 //! The event loop of the statistics server. It accepts clients, passes their requests to the
-//! backend, and writes the responses back.
+//! internal tiny_http server, and writes the responses back.
 
 use std::io::{self, ErrorKind};
 use std::net::IpAddr;
@@ -39,11 +39,11 @@ const STOP_TIMEOUT: Duration = Duration::from_millis(500);
 const LISTENER: Token = Token(0);
 const WAKER: Token = Token(1);
 // The poll token of the first client. The tokens from `FIRST_TOKEN` up to this one belong to the
-// backend connections.
+// connections to tiny_http.
 const FIRST_CLIENT: usize = FIRST_TOKEN + CONNECTIONS;
 
 /// The state of the statistics server's event loop: the listener, the clients, the request queue
-/// and the backend.
+/// and the internal tiny_http server.
 pub struct EventLoop {
     poll: Poll,
     watched: WatchedLoop,
@@ -57,10 +57,10 @@ pub struct EventLoop {
     free_slots: Vec<usize>,
     last_serial: u64,
     queue: RequestQueue,
-    /// The maximum number of clients that may wait for a response. It is three quarters of the
-    /// client limit, so that some client can always be closed to admit a new one. The slowest
-    /// responses occupy one of three threads for 10 ms, so the last of 192 waiting clients waits up
-    /// to about a second.
+    /// The maximum number of clients that may wait for a response. Waiting clients are never closed
+    /// to admit a new client, so this is only three quarters of the client limit. Three threads
+    /// handle normal requests, and the slowest take 10 ms, so the last of 192 clients waits up to
+    /// about a second.
     max_waiting: usize,
     backend: BackendPool,
     handler: Arc<dyn Handler>,
@@ -72,7 +72,7 @@ impl EventLoop {
     /// Creates an event loop for at most `max_clients` clients, and returns it with its waker.
     ///
     /// # Errors
-    /// Fails if the poll cannot be set up, or the backend cannot be started.
+    /// Fails if the poll cannot be set up, or the internal tiny_http server cannot be started.
     pub fn new(
         listener: std::net::TcpListener,
         max_clients: usize,
@@ -116,8 +116,9 @@ impl EventLoop {
         Ok((event_loop, waker))
     }
 
-    /// Blocks until a message arrives on `start`, without alarming the watchdog. Returns `false` if
-    /// the sender was dropped, in which case the server must not run.
+    /// Blocks until a message arrives on `start`. Meanwhile, the watchdog does not report this
+    /// event loop as hanging. Returns `false` if the sender was dropped, in which case the server
+    /// must not run.
     pub fn await_start(&self, start: &Receiver<()>) -> bool {
         let _busy = self.watched.busy(Duration::MAX);
         start.recv().is_ok()
@@ -267,7 +268,7 @@ impl EventLoop {
         }
     }
 
-    /// Reads from and writes to the client in `slot` until its socket would block. Queues a
+    /// Reads from and writes to the client with index `slot` until its socket would block. Queues a
     /// complete request, and removes the client if its connection has ended.
     fn advance_client(&mut self, slot: usize) {
         while let Some(client) = &mut self.clients[slot] {
@@ -291,8 +292,8 @@ impl EventLoop {
         }
     }
 
-    /// Queues a request for the backend. If more than `max_waiting` requests are then pending, one
-    /// queued request is refused with status 503.
+    /// Queues a request for a handler thread. If more than `max_waiting` requests are then pending,
+    /// one queued request is refused with status 503.
     fn enqueue(&mut self, request: QueuedRequest) {
         self.queue.push(request);
         if self.queue.len() + self.backend.busy() <= self.max_waiting {
@@ -314,7 +315,8 @@ impl EventLoop {
         }
     }
 
-    /// Sends queued requests to the backend, as long as backend connections are free.
+    /// Sends queued requests to the internal tiny_http server, as long as connections to it are
+    /// free.
     fn send_to_backend(&mut self) {
         while let Some(free) = self
             .queue
@@ -340,8 +342,9 @@ impl EventLoop {
         (client.serial == id.serial).then_some(client)
     }
 
-    /// Reads from and writes to the backend connection with index `at`, and delivers a completed
-    /// response. If the connection has failed, refuses all requests that the backend was handling.
+    /// Reads from and writes to the tiny_http connection with index `at`, and delivers a completed
+    /// response to its client. If the connection has failed, sends status 503 for all requests that
+    /// tiny_http was handling.
     fn advance_connection(&mut self, at: usize) {
         let Some(connection) = self.backend.connection(at) else {
             return;
@@ -357,7 +360,7 @@ impl EventLoop {
         }
     }
 
-    /// Passes the backend's response to the client `id`, if that client is still connected.
+    /// Passes the handler's response to the client `id`, if that client is still connected.
     fn deliver(&mut self, id: ClientId, response: Vec<u8>) {
         let now = self.now;
         if let Some(client) = self.client(id) {
@@ -383,7 +386,7 @@ impl EventLoop {
     }
 
     /// Closes clients that have missed their deadline. A client that is still waiting for the
-    /// backend gets status 503 instead.
+    /// handler's response gets status 503 instead.
     fn close_expired(&mut self) {
         for slot in 0..self.clients.len() {
             let Some(client) = &self.clients[slot] else {

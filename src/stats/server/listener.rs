@@ -6,8 +6,8 @@ use std::net::{SocketAddr, TcpListener};
 use socket2::{Domain, Protocol, Socket, Type};
 
 /// The backlog of listen(2); the kernel caps it at `net.core.somaxconn`. It is large because a
-/// client that finds the backlog full retries only after a second, which is too late for a load
-/// balancer's probe.
+/// client that finds the backlog full retries only after a second. That is too late for a load
+/// balancer's health check.
 const BACKLOG: i32 = 4_096;
 
 /// The error that is returned if the statistics server cannot listen on `stats_bind_socket`.

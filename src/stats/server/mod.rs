@@ -11,13 +11,13 @@
 //! gone longest without sending a complete request. Slow clients therefore cannot lock others out.
 
 mod backend; // runs tiny_http, which calls the handler
-mod backend_pool; // connects to the backend, and restarts it after a failure
+mod backend_pool; // connects to tiny_http, and restarts it after a failure
 mod client; // the state machine of one client connection
-mod event_loop; // accepts clients, and passes requests and responses to and from the backend
+mod event_loop; // accepts clients, and relays their requests to tiny_http and the responses back
 mod host; // decides which Host headers are accepted
 mod listener; // opens the listening socket
 mod request_head; // parses and checks the head of a request
-mod request_queue; // queues requests until the backend is free
+mod request_queue; // queues requests until a handler thread is free
 #[cfg(test)]
 mod tests;
 
@@ -43,10 +43,10 @@ const MAX_CLIENTS: usize = 256;
 /// The number of clients for which descriptors are always reserved. With fewer, the statistics
 /// server would be useless.
 const MIN_CLIENTS: usize = 4;
-/// The number of descriptors that the server needs besides one per client. Each backend connection
-/// needs three: both ends, and tiny_http's duplicate. The rest are for the backend's sockets and
-/// their directory, the listener, the event loop, and one extra client while another is being
-/// replaced.
+/// The number of descriptors that the statistics server needs besides one per client. Each internal
+/// connection to tiny_http needs three: both ends, and tiny_http's duplicate. The rest are for
+/// tiny_http's sockets and their directory, the listener, the event loop, and one extra client
+/// while another is being replaced.
 const OTHER_DESCRIPTORS: usize = backend::CONNECTIONS * 3 + 8;
 
 /// Returns how many file descriptors the statistics server may use, given the process's descriptor
@@ -100,8 +100,8 @@ impl Handler for LateHandler {
 
 /// The running statistics server. Dropping this value stops the server.
 pub struct Server {
-    /// The empty cell for the handler, and the channel that starts the event loop. `serve` uses
-    /// both, and sets this to `None`.
+    /// What `serve` needs to start a prepared server: the cell that will receive the handler, and
+    /// the channel that starts the event loop. `None` after `serve`.
     waiting: Option<(Arc<LateHandler>, mpsc::Sender<()>)>,
     is_stopped: Arc<AtomicBool>,
     waker: Arc<Waker>,

@@ -27,7 +27,7 @@ pub struct RequestHead {
     pub access: Access,
     /// Whether the client accepts a response that is compressed with gzip.
     pub accepts_gzip: bool,
-    /// Whether the connection stays open after the response.
+    /// Whether the client wants the connection to stay open after the response.
     pub keep_alive: bool,
     /// The length of the head in bytes. Any bytes after it belong to the next request.
     pub length: usize,
@@ -161,8 +161,9 @@ fn split_target(target: &str) -> (Option<&str>, &str) {
     }
 }
 
-/// Checks that the `Host` header names this server. Returns `Ok(Err(response))` if it does not; the
-/// caller still serves the status of `/api/v1/health` and `/api/v1/ready` in that case.
+/// Checks whether the `Host` header has an accepted value. If not, returns `Ok(Err(response))` with
+/// a 421 response. The caller ignores that response for the health and readiness pages, and serves
+/// them without details.
 ///
 /// # Errors
 /// Returns a 400 response if an HTTP/1.1 request has no `Host` header.

@@ -1,4 +1,4 @@
-//! Queues requests until a connection to the backend is free.
+//! Queues requests until a handler thread is free.
 
 use std::collections::{HashMap, VecDeque};
 use std::hash::{BuildHasher, RandomState};
@@ -8,7 +8,7 @@ use super::client::ClientId;
 use super::request_head::RequestHead;
 use crate::stats::request::is_probe;
 
-/// A request that waits for a free connection to the backend.
+/// A request that waits for a free handler thread.
 pub struct QueuedRequest {
     /// The client that waits for the response.
     pub client: ClientId,
@@ -30,7 +30,7 @@ pub enum Priority {
     High,
 }
 
-/// The requests that wait for the backend, in one FIFO queue per priority.
+/// The requests that wait for a handler thread, in one FIFO queue per priority.
 #[derive(Default)]
 pub struct RequestQueue {
     high: VecDeque<QueuedRequest>,

@@ -10,7 +10,7 @@ mod tests;
 
 use std::borrow::Cow;
 
-/// A static file of the dashboard or the API explorer, with the headers to serve it with.
+/// A static file of the dashboard or the API explorer, with the values for its response headers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct File {
     /// The value of the `Content-Type` header.

@@ -61,8 +61,7 @@ impl CloseReason {
     }
 }
 
-/// The facts about a closed connection, or a failed attempt to connect, that are needed to report
-/// it.
+/// The data that is needed to report a closed connection or a failed attempt to connect.
 struct Closed {
     /// The connection's index in `Connections`. `None` if the attempt failed before it was added
     /// there.
@@ -96,8 +95,8 @@ impl Transport {
         }
     }
 
-    /// Closes the connection in `slot`. If its handshake has failed with a protocol error, the
-    /// reason is sent to the peer first.
+    /// Closes the connection with index `slot`. If its handshake has failed with a protocol error,
+    /// any pending reply, such as a rejection, is sent to the other side first.
     pub(super) fn close(&mut self, slot: usize, reason: CloseReason) {
         let Some(connection) = self.connections.get_mut(slot) else {
             return;
@@ -172,8 +171,8 @@ impl Transport {
         self.next_turn.retain(|waiting| *waiting != slot);
     }
 
-    /// Records a closed connection in the peer's `Link`, queues events for the transport's owner,
-    /// and logs the reason.
+    /// Reports a closed connection or a failed attempt to connect: updates the peer's `Link` state,
+    /// queues any `PeerDown` or `Rejected` event, and logs the reason.
     fn report(&mut self, closed: &Closed, reason: &CloseReason) {
         let what = self.describe(closed);
         if self.update_link(closed, reason) {

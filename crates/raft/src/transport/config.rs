@@ -15,7 +15,7 @@ pub struct TransportConfig {
     pub id: NodeId,
     /// The name of the Raft group, at most 64 bytes.
     pub group: String,
-    /// This node's incarnation, which identifies its store and this run of its process.
+    /// This node's incarnation, which identifies its data directory and this run of its process.
     pub incarnation: Incarnation,
     /// The id of this node's cluster. `None` if the node has not joined a cluster yet.
     pub cluster: Option<ClusterId>,
@@ -57,8 +57,8 @@ impl PeerAddress {
 /// The limits and timeouts of a transport.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Limits {
-    /// The maximum size of one connection's send queue, not counting snapshot chunks. Messages that
-    /// do not fit are dropped and counted.
+    /// The maximum size of one connection's send queue. Snapshot chunks, heartbeats and election
+    /// messages have separate limits. Messages that do not fit are dropped and counted.
     pub queue_bytes: usize,
     /// The maximum total size of the snapshot chunks that are queued on one connection. Chunks that
     /// do not fit are dropped and counted.
@@ -70,7 +70,8 @@ pub struct Limits {
     pub handshakes_per_source: usize,
     /// The timeout for the TCP connect. The handshake that follows gets the same time again.
     pub handshake_ms: u64,
-    /// The maximum number of bytes read from one connection in one pass of the event loop.
+    /// The number of bytes after which a connection is not read any further in the same pass of the
+    /// event loop. The last read may exceed this limit.
     pub turn_bytes: usize,
     /// The initial delay before reconnecting to a peer. The delay doubles with each failure.
     pub reconnect_min_ms: u64,

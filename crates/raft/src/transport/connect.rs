@@ -107,8 +107,8 @@ impl Transport {
         Ok(self.add(connection)?)
     }
 
-    /// Checks after a poll event whether the TCP connect in `slot` has finished. Starts the
-    /// handshake on success, and closes the connection on failure.
+    /// Checks after a poll event whether the TCP connect of the connection with index `slot` has
+    /// finished. Starts the handshake on success, and closes the connection on failure.
     pub(super) fn check_connecting(&mut self, slot: usize) {
         let Some(connection) = self.connections.get_mut(slot) else {
             return;
@@ -185,7 +185,7 @@ impl Transport {
         registered.map(|()| id.slot())
     }
 
-    /// Returns the deadline, slot and source address of each incoming connection that has not
+    /// Returns the deadline, index and source address of each incoming connection that has not
     /// completed its handshake.
     pub(super) fn handshakes(&self) -> impl Iterator<Item = (NodeTime, usize, IpAddr)> {
         self.connections.iter().filter_map(|(slot, connection)| {

@@ -13,15 +13,15 @@ use super::status::Counters;
 use crate::ids::{NodeId, NodeTime};
 use crate::wire::protocol::Protocol;
 
-/// About how many bytes are moved from the send queue to the write buffer at once. If the kernel
-/// does not accept them all, even urgent messages wait behind the rest.
+/// The approximate number of bytes that are moved from the send queue to the write buffer at once.
+/// The write buffer is sent in order, so a new urgent message has to wait for these bytes.
 const FILL_BYTES: usize = 128 * 1024;
 
 /// The maximum number of bytes written to one connection in one pass of the event loop.
 const TURN_WRITE_BYTES: usize = 1024 * 1024;
 
-/// The size of one read before the handshake is complete. It is small, so that unknown hosts can
-/// use only little memory.
+/// The size of one read before the handshake is complete. It is small, to limit the memory that an
+/// unauthenticated host can occupy.
 pub(super) const HANDSHAKE_READ_BYTES: usize = 4 * 1024;
 
 /// The size of one read from a connection that has completed its handshake.
@@ -44,7 +44,7 @@ pub(super) enum Origin {
 pub(super) enum Phase {
     /// The TCP connect is in progress.
     Connecting { deadline: NodeTime },
-    /// The two nodes exchange their identities and check each other.
+    /// The two nodes exchange their `Hello` messages, and each decides whether to accept the other.
     Handshake { deadline: NodeTime },
     /// Both nodes have accepted each other, and messages can be sent.
     Open { since: NodeTime },
@@ -62,8 +62,8 @@ pub(super) struct Connection {
     pub phase: Phase,
     /// Whether the socket may have data to read.
     pub readable: bool,
-    /// Whether the poll has reported that the other side closed the socket, or that it failed. The
-    /// poll reports this only once, so reading must continue until EOF or an error.
+    /// Whether the poll has reported a socket error, or a close by the other side. The poll reports
+    /// these only once, so reading must continue until EOF or an error.
     pub ending: bool,
     /// Whether the socket may accept more data for sending.
     pub writable: bool,
@@ -72,8 +72,9 @@ pub(super) struct Connection {
     pub queued: bool,
     /// The number of bytes read in the current pass of the event loop.
     pub turn_bytes: usize,
-    /// The number of bytes received so far, while they all match the start of a side stream's
-    /// `GREETING`. `None` if the connection cannot be a side stream.
+    /// The number of bytes received so far, provided that they all match the start of `GREETING`.
+    /// That greeting turns a connection into a side stream (a byte stream for the application).
+    /// `None` if the connection cannot be a side stream.
     pub greeting_bytes: Option<usize>,
     pub counters: Counters,
     queue: SendQueue,
@@ -193,8 +194,8 @@ impl Connection {
                 || self.is_open() && !self.queue.is_empty())
     }
 
-    /// Writes queued data until the socket would block or `TURN_WRITE_BYTES` are written. If the
-    /// kernel accepts all the data, this takes one system call.
+    /// Writes queued data until the socket would block or `TURN_WRITE_BYTES` are written. Small
+    /// messages are combined into one system call.
     pub fn write(&mut self) -> Result<(), CloseReason> {
         self.writing.extend(self.protocol.take_output());
         let mut budget = TURN_WRITE_BYTES;
@@ -291,8 +292,8 @@ pub(super) struct Connections {
 
 #[derive(Debug, Default)]
 struct Slot {
-    /// The number of connections that have been removed from this slot. It makes each
-    /// `ConnectionId` unique.
+    /// The number of connections that have been removed from this entry of the connection table. It
+    /// makes each `ConnectionId` unique.
     generation: usize,
     connection: Option<Connection>,
 }
@@ -323,12 +324,13 @@ impl Connections {
         self.slots.get_mut(slot)?.connection.as_mut()
     }
 
-    /// Returns the id of the connection that currently occupies `slot`.
+    /// Returns the id of the connection that currently has index `slot` in the table.
     pub fn id(&self, slot: usize) -> ConnectionId {
         ConnectionId(slot | self.slots[slot].generation << SLOT_BITS)
     }
 
-    /// Returns the slot of the connection `id`, or `None` if that connection has been removed.
+    /// Returns the table index of the connection `id`, or `None` if that connection has been
+    /// removed.
     pub fn find(&self, id: ConnectionId) -> Option<usize> {
         let slot = id.slot();
         self.get(slot)?;
@@ -340,12 +342,12 @@ impl Connections {
         slots.filter_map(|(number, slot)| Some((number, slot.connection.as_ref()?)))
     }
 
-    /// Returns the indexes of all slots that hold a connection.
+    /// Returns the table index of every connection.
     pub fn slots(&self) -> Vec<usize> {
         self.iter().map(|(slot, _)| slot).collect()
     }
 
-    /// Returns the number of slots, including free slots.
+    /// Returns the length of the table, including its unused entries.
     pub fn len(&self) -> usize {
         self.slots.len()
     }

@@ -11,7 +11,7 @@ use crate::wire::hello::Hello;
 use crate::wire::rejection::Rejection;
 
 impl Transport {
-    /// Accepts or rejects the node that has sent `hello` on the connection in `slot`.
+    /// Accepts or rejects the node that has sent `hello` on the connection with index `slot`.
     pub(super) fn decide(&mut self, slot: usize, hello: &Hello) -> Result<(), CloseReason> {
         let decision = self.check_incarnation(hello);
         let Some(connection) = self.connections.get_mut(slot) else {
@@ -20,8 +20,8 @@ impl Transport {
         Ok(connection.protocol.decide(decision)?)
     }
 
-    /// Rejects the sender of `hello` if a different incarnation (process) with the same node id is
-    /// connected. The exception is a restart: a later start on the same store is accepted.
+    /// Rejects the sender of `hello` if a different process with the same node id is connected. The
+    /// exception is a restart: a later start on the same data directory is accepted.
     fn check_incarnation(&self, hello: &Hello) -> Result<(), Rejection> {
         let new = hello.incarnation;
         for (_, other) in self.open_connections_with(hello.id) {
@@ -38,15 +38,16 @@ impl Transport {
         Ok(())
     }
 
-    /// Returns the slot and the peer's `Hello` for each open connection to or from node `id`.
+    /// Returns the index and the peer's `Hello` for each open connection to or from node `id`.
     fn open_connections_with(&self, id: NodeId) -> impl Iterator<Item = (usize, &Hello)> {
         let open = self.connections.iter().filter(|(_, one)| one.is_open());
         let peers = open.filter_map(|(slot, one)| Some((slot, one.protocol.peer()?)));
         peers.filter(move |(_, hello)| hello.id == id)
     }
 
-    /// Marks the connection in `slot` as open, after both nodes have accepted each other. Closes
-    /// the connections that it replaces, such as those with the peer's previous process.
+    /// Marks the connection with index `slot` as open, after both nodes have accepted each other.
+    /// Also closes the connections that are now obsolete, such as those with the peer's previous
+    /// process.
     pub(super) fn opened(&mut self, slot: usize) -> Result<(), CloseReason> {
         let connection = self.connections.get(slot);
         let Some(hello) = connection.and_then(|one| one.protocol.peer()).cloned() else {

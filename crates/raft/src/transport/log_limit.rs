@@ -21,7 +21,8 @@ pub(super) enum LogSubject {
     Outgoing(NodeId, Purpose),
     /// A failure of a connection from a peer.
     Incoming(NodeId, Purpose),
-    /// A failure of a connection from an unknown host.
+    /// A failure to accept a connection, or a failed connection from a host that has not identified
+    /// itself as a configured peer.
     Unknown(Purpose),
     /// A newly opened connection to a peer. This is a separate subject from failures, so that a
     /// failure does not suppress the line about a success, or the reverse.

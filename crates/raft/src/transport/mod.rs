@@ -15,7 +15,8 @@
 //! 2. Call [`Transport::tick`].
 //! 3. Call [`Transport::next_event`] until it returns `None`. Respond to the events with
 //!    [`Transport::send`], [`Transport::propose`] or [`Transport::reply`].
-//! 4. Call [`Transport::flush`], which sends the queued data with one system call per connection.
+//! 4. Call [`Transport::flush`], which sends the queued data, usually with one system call per
+//!    connection.
 //!
 //! # Limits
 //!
@@ -37,14 +38,16 @@
 //! # Order
 //!
 //! On one connection, appends, replies and other normal messages arrive in the order in which they
-//! were sent. Votes and heartbeats overtake normal messages. Every other message overtakes snapshot
-//! chunks. The transport does not resend messages that are lost when a connection closes.
+//! were sent. Election messages and heartbeats overtake normal messages. Every other message
+//! overtakes snapshot chunks. The transport does not resend messages that are lost when a
+//! connection closes.
 //!
 //! # Two nodes with one id
 //!
 //! All open connections with a peer belong to one incarnation of that peer, which is one run of its
-//! process on one store. A later start on the same store replaces the connected incarnation. Any
-//! other incarnation is rejected while the first is connected, and both sides log an error.
+//! process on one data directory. A later start on the same directory replaces the connected
+//! incarnation. Any other incarnation is rejected while the first is connected, and both sides log
+//! an error.
 
 mod close; // closes connections, and reports the reason
 mod connect; // connects to peers, and accepts incoming connections
@@ -89,7 +92,8 @@ use connection::{Connection, Connections, READ_BYTES};
 use log_limit::LogLimit;
 use peers::Peer;
 
-/// The minimum time that is left until each connection's deadline after the process was paused.
+/// After the process was paused (for example, suspended), each connection deadline is moved to at
+/// least this far in the future.
 const GRACE_MS: u64 = 200;
 
 /// The number of listeners. They use the transport's first poll tokens; connections use later
@@ -109,10 +113,11 @@ pub struct Transport {
     peers: BTreeMap<NodeId, Peer>,
     /// Pending events, which `next_event` returns before it reads any connection.
     events: VecDeque<TransportEvent>,
-    /// The slots of the connections that may have data to read in this pass of the event loop.
+    /// The indexes in `connections` of the connections that may have data to read in this pass of
+    /// the event loop.
     ready: VecDeque<usize>,
-    /// The slots of the connections that are not read again until the next `tick`, usually because
-    /// they have reached `Limits::turn_bytes`.
+    /// The indexes in `connections` of the connections that are not read again until the next
+    /// `tick`, usually because they have reached `Limits::turn_bytes`.
     next_turn: Vec<usize>,
     buffer: Box<[u8]>,
     log_limit: LogLimit,
@@ -126,8 +131,8 @@ impl Transport {
     /// peers. The transport uses all poll tokens from `token_base` upwards ([`Transport::owns`]).
     ///
     /// # Errors
-    /// Fails if an address cannot be bound, the poll cannot be used, or the group's name is too
-    /// long.
+    /// Fails if an address cannot be bound, the poll cannot be used, or the Raft group's name is
+    /// too long.
     pub fn open(
         config: TransportConfig,
         registry: &Registry,
@@ -212,14 +217,14 @@ impl Transport {
         self.change_local_node(|local| local.cluster = cluster);
     }
 
-    /// Sets the settings that must be the same on all nodes. If they change, all connections are
-    /// closed and reopened, so messages in flight may be lost.
+    /// Replaces the settings that must be the same on all nodes. If they change, all connections
+    /// are closed and reopened, so messages in flight may be lost.
     pub fn set_shared_settings(&mut self, settings: SharedSettings) {
         self.change_local_node(|local| local.shared_settings = settings);
     }
 
-    /// Sets this node's incarnation, which changes when the node starts on another store. A change
-    /// closes and reopens all connections, so messages in flight may be lost.
+    /// Sets this node's incarnation, which changes when the node switches to a new data directory.
+    /// A change closes and reopens all connections, so messages in flight may be lost.
     pub fn set_incarnation(&mut self, incarnation: Incarnation) {
         self.change_local_node(|local| local.incarnation = incarnation);
     }
@@ -280,8 +285,9 @@ impl Transport {
         self.queue_if_readable(slot);
     }
 
-    /// Extends all connection deadlines by `ms`, the time for which the whole process was paused.
-    /// Data that arrived during the pause is thus read before any connection times out.
+    /// Extends all connection deadlines by `ms`, the time for which the process did not run (it was
+    /// suspended, or starved of CPU). Data that arrived during that pause is thus read before any
+    /// connection times out.
     pub fn exclude_pause(&mut self, ms: u64) {
         let earliest = self.now.plus(ms + GRACE_MS);
         for slot in self.connections.slots() {

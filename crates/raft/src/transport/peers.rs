@@ -22,7 +22,7 @@ pub(super) struct Peer {
     pub outgoing: [Link; 2],
     /// The state of the peer's two connections to this node, indexed by `Purpose`.
     pub incoming: [Link; 2],
-    /// The incarnation (process) of the peer that most recently connected to this node.
+    /// The peer's incarnation (one run of its process) on its most recent connection to this node.
     caller: Option<Incarnation>,
 }
 
@@ -58,9 +58,9 @@ impl Peer {
         }
     }
 
-    /// Records an incoming connection from the peer. If the peer's process is new, this node
-    /// connects back without delay, because replies and votes can only be sent on an outgoing
-    /// connection.
+    /// Records an incoming connection from the peer. If the peer has just started or restarted,
+    /// this node skips the reconnect delay, because it can send Raft messages only on its own
+    /// outgoing connection.
     pub fn note_incoming(&mut self, incarnation: Incarnation, now: NodeTime) {
         if self.caller.replace(incarnation) != Some(incarnation) {
             for link in &mut self.outgoing {
@@ -88,8 +88,8 @@ impl Link {
     }
 
     /// Switches to the next secret after the peer has rejected the current secret, and schedules an
-    /// immediate attempt. Returns `false` if all `keys` secrets have been tried; the next attempt
-    /// then uses the first secret again.
+    /// immediate attempt. `keys` is the number of secrets. Returns `false` if all secrets have been
+    /// tried; the next attempt then uses the first secret again.
     pub fn try_next_key(&mut self, keys: usize, now: NodeTime) -> bool {
         self.key += 1;
         let has_next = self.key < keys;

@@ -21,7 +21,8 @@ pub enum TransportEvent {
     Bootstrap {
         /// The id of the node that sent the message.
         from: NodeId,
-        /// The sender's incarnation, which identifies its store and the run of its process.
+        /// The sender's incarnation, which identifies its data directory and the run of its
+        /// process.
         incarnation: Incarnation,
         /// The decoded bootstrap message.
         message: bootstrap::Message,
@@ -44,7 +45,7 @@ pub enum TransportEvent {
     PeerUp {
         /// The peer's node id.
         peer: NodeId,
-        /// The peer's incarnation, which identifies its store and the run of its process.
+        /// The peer's incarnation, which identifies its data directory and the run of its process.
         incarnation: Incarnation,
         /// The id of the peer's cluster. `None` if the peer has not joined a cluster yet.
         cluster: Option<ClusterId>,
@@ -62,8 +63,8 @@ pub enum TransportEvent {
     /// This node has rejected another node in the handshake, or was rejected by it. The event
     /// recurs with each attempt to connect.
     Rejected {
-        /// The id of the other node, which is unverified on an incoming connection. `None` if the
-        /// handshake failed before that node sent its id.
+        /// The id of the other node. On an incoming connection, the id is unverified, and it is
+        /// `None` if the handshake failed before that node sent its id.
         peer: Option<NodeId>,
         /// Which side has rejected the other, and why.
         error: ProtocolError,
@@ -111,8 +112,8 @@ impl Transport {
         }
     }
 
-    /// Adds the connection in `slot` to the list of connections to read, if it is readable and not
-    /// listed yet.
+    /// Adds the connection with index `slot` to the list of connections to read, if it is readable
+    /// and not listed yet.
     pub(super) fn queue_if_readable(&mut self, slot: usize) {
         if let Some(connection) = self.connections.get_mut(slot)
             && connection.readable
@@ -134,8 +135,8 @@ impl Transport {
         }
     }
 
-    /// Handles the next protocol event of the connection in `slot`. If there is no event, reads
-    /// more bytes from the socket.
+    /// Handles the next protocol event of the connection with index `slot`. If there is no event,
+    /// reads more bytes from the socket.
     fn advance(&mut self, slot: usize) -> Result<Next, CloseReason> {
         let Some(connection) = self.connections.get_mut(slot) else {
             return Ok(Next::Wait);

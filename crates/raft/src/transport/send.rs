@@ -60,8 +60,8 @@ impl Transport {
     }
 
     /// Queues proposals for `to`, the presumed leader. The replies arrive as
-    /// [`super::TransportEvent::Replies`]. They never arrive if [`super::TransportEvent::PeerDown`]
-    /// is reported first.
+    /// [`super::TransportEvent::Replies`]. If the connection closes first
+    /// ([`super::TransportEvent::PeerDown`]), the replies are lost.
     ///
     /// # Errors
     /// Fails if the peer is not connected, or the send queue is full. If any proposal is too large

@@ -11,8 +11,8 @@ use crate::wire::frame::{FrameError, FrameType, put_frame};
 use crate::wire::proposal::{self, ProposalReply, ProposalRequest};
 use crate::wire::{Purpose, message};
 
-/// The maximum number of queued urgent messages (votes and heartbeats). They are small, but useless
-/// if this many are already waiting.
+/// The maximum number of queued urgent messages (heartbeats and election messages). These messages
+/// are small, but further ones would be useless while so many are still unsent.
 const MAX_URGENT: usize = 1024;
 
 /// A queued message or batch, which will be sent as one frame.

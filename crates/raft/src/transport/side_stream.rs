@@ -145,9 +145,9 @@ impl Transport {
         self.side_streams = Some(Acceptor(Mutex::new(handler)));
     }
 
-    /// Passes the first `length` bytes of the read buffer to the protocol of the connection in
-    /// `slot`. Bytes that match the start of a side stream's [`GREETING`] are held back instead.
-    /// When the greeting is complete, the socket is handed to the side stream handler.
+    /// Passes the first `length` bytes of the read buffer to the protocol of the connection with
+    /// index `slot`. Bytes that match the start of a side stream's [`GREETING`] are held back
+    /// instead. When the greeting is complete, the socket is handed to the side stream handler.
     pub(super) fn receive_or_start_side_stream(
         &mut self,
         slot: usize,

@@ -50,7 +50,7 @@ pub enum LinkState {
     Connected {
         /// The time at which the handshake was completed.
         since: NodeTime,
-        /// The peer's incarnation, which identifies its store and the run of its process.
+        /// The peer's incarnation, which identifies its data directory and the run of its process.
         incarnation: Incarnation,
     },
 }
@@ -113,8 +113,8 @@ impl Transport {
         }
     }
 
-    /// Returns the source address of peer `id`'s open connection to this node for Raft messages, or
-    /// `None` if there is no such connection.
+    /// Returns the IP address from which peer `id` has connected to this node for Raft messages, or
+    /// `None` if no such connection is open.
     pub(crate) fn source_of(&self, id: NodeId) -> Option<IpAddr> {
         let slot = self.peers.get(&id)?.incoming[Purpose::Logs as usize].slot?;
         match self.connections.get(slot)?.origin {

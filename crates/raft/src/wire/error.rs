@@ -65,7 +65,8 @@ impl ProtocolError {
     }
 
     /// Returns `true` if the two nodes do not accept each other, which an operator has to correct.
-    /// Returns `false` for errors that may not recur on the next connection.
+    /// Returns `false` if the error is about invalid data, which the next connection might not
+    /// have.
     pub fn is_rejection(&self) -> bool {
         match self {
             ProtocolError::PeerRejected(_)

@@ -13,7 +13,8 @@ pub const MAX_BODY_BYTES: usize = 4 * 1024 * 1024;
 /// The maximum body size of a bootstrap frame, which holds a message about creating a cluster.
 pub const MAX_BOOTSTRAP_BYTES: usize = 64 * 1024;
 
-/// The maximum body size of small frames, such as handshake frames, votes and heartbeats.
+/// The maximum body size of small frames, such as handshake frames, election messages and
+/// heartbeats.
 pub const MAX_SMALL_BYTES: usize = 2 * 1024;
 
 /// The largest buffer that a `FrameReader` keeps while empty. A larger buffer is freed.
@@ -51,7 +52,7 @@ macro_rules! frame_types {
 }
 
 frame_types! {
-    /// Carries the sender's identity and settings during the handshake.
+    /// Carries the sender's node id, cluster and shared settings during the handshake.
     Hello = 1, MAX_SMALL_BYTES;
     /// Ends the handshake: the sender accepts the receiver.
     Accepted = 2, 0;
@@ -102,8 +103,8 @@ pub enum AllowedFrames {
     Proposals,
     /// Only replies to proposals are allowed.
     Replies,
-    /// No frame is allowed. This applies to the connecting side of an open connection for Raft
-    /// messages, which only sends.
+    /// No frame is allowed. This applies after the handshake to the side that has opened a
+    /// connection for Raft messages, because that side only sends.
     Nothing,
 }
 

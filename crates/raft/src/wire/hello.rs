@@ -18,8 +18,8 @@ pub const MAX_GROUP_BYTES: usize = 64;
 /// The maximum length of [`SharedSettings::text`] in the handshake. A longer text is truncated.
 pub const MAX_SETTINGS_TEXT_BYTES: usize = 512;
 
-/// How many bytes of the settings' hash a rejection shows, if the settings of two nodes have
-/// different hashes but the same description.
+/// The number of hash bytes that are shown in a rejection. The hash is shown only if two nodes'
+/// shared settings have different hashes but the same description.
 const SHOWN_HASH_BYTES: usize = 8;
 
 /// The settings that must be the same on all nodes of a cluster.
@@ -32,9 +32,9 @@ pub struct SharedSettings {
 }
 
 impl SharedSettings {
-    /// Returns the description of these settings, for an error that shows it beside `other`.
-    /// Appends the start of the hash if both descriptions are equal. They can be equal because
-    /// another release may hash more settings than it describes.
+    /// Returns the description of these settings, for an error message about a mismatch with
+    /// `other`. If both descriptions are equal, appends the start of the hash to tell them apart.
+    /// This can happen because another release may hash settings that it does not describe.
     fn compared_with(&self, other: &SharedSettings) -> String {
         let text = truncated(&self.text, MAX_SETTINGS_TEXT_BYTES);
         if text != truncated(&other.text, MAX_SETTINGS_TEXT_BYTES) {
@@ -66,7 +66,7 @@ pub struct Hello {
     pub cluster: Option<ClusterId>,
     /// The sender's node id.
     pub id: NodeId,
-    /// The sender's incarnation, which identifies its store and the run of its process.
+    /// The sender's incarnation, which identifies its data directory and the run of its process.
     pub incarnation: Incarnation,
     /// The sender's values of the settings that must be the same on all nodes.
     pub shared_settings: SharedSettings,
@@ -115,13 +115,13 @@ fn get_hash(body: &mut Bytes) -> Result<[u8; 32], Malformed> {
     bytes.as_ref().try_into().map_err(|_| Malformed::Truncated)
 }
 
-/// Everything that a handshake needs about this node: its identity, its secrets, and the peers that
-/// it accepts.
+/// The data about this node that a handshake needs: the values for its `Hello`, its secrets, and
+/// the peers that it accepts.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LocalNode {
     /// The id of this node.
     pub id: NodeId,
-    /// This node's incarnation, which identifies its store and this run of its process.
+    /// This node's incarnation, which identifies its data directory and this run of its process.
     pub incarnation: Incarnation,
     /// The name of the Raft group, at most [`MAX_GROUP_BYTES`].
     pub group: String,
@@ -154,9 +154,9 @@ impl LocalNode {
     /// connections are not checked here. `connected_to` is the peer that this node has tried to
     /// reach, or `None` on an incoming connection.
     ///
-    /// Wrong addresses are checked before wrong nodes, so that the error names the first thing to
-    /// fix. A peer with a retired store passes this check. The Raft core excludes such a peer, and
-    /// needs the connection to send it a message about that.
+    /// Mistakes in addresses and ports are checked first, so that the error names the first thing
+    /// to fix. A peer is accepted even if the cluster has retired (banned) its data directory,
+    /// because the Raft core needs the connection to notify that peer of its exclusion.
     ///
     /// # Errors
     /// Returns the reason for rejecting the sender.

@@ -6,7 +6,7 @@
 //! frame      = length of the rest (u32) version (u8) type (u8) body
 //! ```
 //!
-//! Both sides send a preamble, the connecting side first. Next, both sides send their identity
+//! Both sides send a preamble, the connecting side first. Next, both sides identify themselves
 //! ([`hello`]), and each accepts or rejects the other. Only after that do they exchange Raft
 //! messages ([`message`]) or proposals ([`proposal`]).
 //!
@@ -22,7 +22,7 @@
 pub mod protocol; // the state machine of one connection: handshake, then frames
 
 pub mod error; // the errors that end a connection
-pub mod hello; // a node's identity in the handshake, and the checks on it
+pub mod hello; // the handshake message with which a node identifies itself, and its checks
 pub mod noise; // encryption with the Noise protocol
 pub mod preamble; // the first bytes of a connection
 pub mod rejection; // the reasons for rejecting a node in the handshake

@@ -1,9 +1,9 @@
 //! Encrypts connections with the Noise protocol.
 //!
 //! The pattern `NNpsk0` uses one shared secret, no static keys, and new ephemeral keys for each
-//! connection. A recorded connection therefore cannot be decrypted later. Replaying it fails too,
-//! because the other side uses a new ephemeral key (Noise specification, revision 34, sections 7.4
-//! and 9).
+//! connection. A recorded connection therefore cannot be decrypted later, even with the secret.
+//! Replaying it fails too, because the other side uses a new ephemeral key (Noise specification,
+//! revision 34, sections 7.4 and 9).
 
 use bytes::{Buf, BytesMut};
 use snow::{Builder, HandshakeState, TransportState};

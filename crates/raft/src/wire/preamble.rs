@@ -108,8 +108,7 @@ impl Preamble {
         })
     }
 
-    /// Returns whether the sender of this preamble and this release have a protocol version in
-    /// common.
+    /// Returns whether this release supports any of the protocol versions that the preamble lists.
     pub fn has_common_version(&self) -> bool {
         self.version >= LOWEST_VERSION && self.lowest <= VERSION
     }

@@ -16,8 +16,8 @@ pub const MAX_REFUSAL_TEXT_BYTES: usize = 256;
 /// for a frame.
 pub const RESULT_TOO_LARGE: u16 = u16::MAX;
 
-/// The maximum size of a batch of several proposals or replies. The limit keeps one frame from
-/// delaying urgent messages.
+/// The maximum size of a batch of proposals or replies, which is sent as one frame. A single larger
+/// item forms a batch of its own.
 pub const BATCH_BYTES: usize = 256 * 1024;
 
 /// A command that a node sends to the leader, to have it appended to the log.
@@ -48,7 +48,8 @@ pub enum ProposalOutcome {
         /// The id of the current leader, if the replying node has that information.
         leader: Option<NodeId>,
     },
-    /// The leader refuses the command.
+    /// The leader has refused the command. With the code [`RESULT_TOO_LARGE`], the command was
+    /// applied, but its result cannot be sent.
     Refused {
         /// A machine-readable reason. The only code that the transport itself sets is
         /// [`RESULT_TOO_LARGE`].
@@ -129,7 +130,7 @@ pub fn put_requests(out: &mut Vec<u8>, requests: &[ProposalRequest]) -> Result<(
 /// Decodes the proposals of a frame.
 ///
 /// # Errors
-/// If the body is malformed.
+/// Fails if the body is malformed.
 pub fn get_requests(mut body: Bytes) -> Result<Vec<ProposalRequest>, Malformed> {
     let limit = body.len() / ProposalRequest::HEADER_BYTES;
     let count = codec::get_count(&mut body, limit)?;
@@ -163,7 +164,7 @@ pub fn put_replies(out: &mut Vec<u8>, replies: &[ProposalReply]) -> Result<(), F
 /// Decodes the replies of a frame.
 ///
 /// # Errors
-/// If the body is malformed.
+/// Fails if the body is malformed.
 pub fn get_replies(mut body: Bytes) -> Result<Vec<ProposalReply>, Malformed> {
     const SHORTEST_BYTES: usize = 8 + 1 + 1;
     let limit = body.len() / SHORTEST_BYTES;

@@ -316,8 +316,8 @@ impl Protocol {
         }
     }
 
-    /// Tries each of this node's secrets on the Noise `request`, and responds with the secret that
-    /// matches. If none matches, replies with `WrongSecret` and fails.
+    /// Tries each of this node's secrets on the Noise `request`, and completes the Noise handshake
+    /// using the secret that matches. If none matches, replies with `WrongSecret` and fails.
     fn respond_with_noise(
         &mut self,
         preamble: &[u8; PREAMBLE_BYTES],
@@ -468,8 +468,8 @@ impl Protocol {
         Ok(())
     }
 
-    /// Appends the frames that the closure `put` writes to `out`. Encrypts them if the connection
-    /// is encrypted.
+    /// Calls `put` to encode frames, and appends those frames to `out`. The frames are encrypted if
+    /// the connection uses Noise.
     ///
     /// # Errors
     /// Fails only if encryption fails, which happens after 2^64 Noise messages.

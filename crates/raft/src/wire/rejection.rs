@@ -11,8 +11,8 @@ use crate::ids::{ClusterId, Incarnation, NodeId};
 
 /// Why a node rejects another node in the handshake.
 ///
-/// In the variants, `expected` is the rejecting node's value, and `found` is the rejected node's
-/// value. Both nodes log the same error text, so the texts avoid the words "this node".
+/// Except in `WrongNode`, `expected` is the rejecting node's value, and `found` is the rejected
+/// node's value. Both nodes log the same error text, so the texts avoid the words "this node".
 #[derive(Clone, PartialEq, Eq, Hash, Debug, thiserror::Error)]
 pub enum Rejection {
     /// A connection for Raft messages has reached the port for proposals, or the reverse.

@@ -96,7 +96,7 @@ impl<'a> Source<'a> {
 pub struct Damage<'a> {
     at: u16,
     kind: u8,
-    /// The bytes to insert, to append, or to overwrite the original data with.
+    /// The new bytes for an insertion, an append or an overwrite.
     bytes: &'a [u8],
 }
 

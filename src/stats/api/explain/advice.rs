@@ -2,8 +2,8 @@
 
 use crate::proxy::End;
 
-/// Returns whether `Forecaster` detects the cause of this kind of failure for as long as the cause
-/// exists. If so, a good forecast means that the problem is over.
+/// Returns whether `Forecaster` can tell if the cause of this kind of failure still exists. If so,
+/// a forecast without obstacles means that the problem is over.
 pub(super) fn is_predicted(end: End) -> bool {
     use End::*;
     matches!(

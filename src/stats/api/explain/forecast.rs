@@ -20,7 +20,7 @@ use crate::stick_table::{
 };
 use crate::util::{counted, listed, shell_word};
 
-/// The most groups that are named in one list.
+/// The maximum number of groups that a forecast names in one list.
 const MAX_GROUPS: usize = 5;
 /// The maximum number of ports or port ranges for which a separate forecast is computed.
 const MAX_PORTS: usize = 32;
@@ -49,8 +49,8 @@ impl Forecast {
         }
     }
 
-    /// Adds a line with its outcome to the forecast, and the advice for connections that end with
-    /// reason `end`.
+    /// Adds `line` to the forecast, and worsens the forecast's outcome to at least `outcome`. Also
+    /// adds the advice for connections that fail with reason `end`.
     fn warn(&mut self, outcome: Outcome, end: End, line: impl Into<String>) {
         self.add(outcome, line);
         advice::about(end)
@@ -74,8 +74,8 @@ pub(super) struct Forecaster<'a> {
     pub question: &'a Question<'a>,
 }
 
-/// These methods simulate the steps of a real connection: accept, admit, route, take a slot,
-/// connect.
+/// These methods simulate the steps of a real connection: accept, admit, route, pass the group's
+/// `max_connections` limit, connect.
 impl Forecaster<'_> {
     pub fn forecast(&self, keys: &[Key], ports: &[Port]) -> Forecast {
         let mut forecast = Forecast::default();
@@ -191,10 +191,10 @@ impl Forecaster<'_> {
         }
     }
 
-    /// Adds a warning that the connection would hit a limit. Closing an answered UDP session may
-    /// free room, but only the worker that owns such a session can check its client and group. If
-    /// the service has such sessions, the outcome is therefore at worst `Doubtful`, unless the
-    /// limit is a rate limit.
+    /// Adds a warning that the connection would hit a limit. The proxy may make room by closing a
+    /// UDP session that has had just one exchange. If the service has such sessions, the outcome is
+    /// at worst `Doubtful`, because only their worker thread can tell whether closing one would
+    /// help. This does not apply to rate limits.
     fn warn_of_limit(&self, forecast: &mut Forecast, outcome: Outcome, end: End, line: String) {
         if end != End::ClientRate && self.service.udp_finished() > 0 {
             forecast.warn(
@@ -227,9 +227,8 @@ impl Forecaster<'_> {
         }
     }
 
-    /// Forecasts the routing of `key` for all `ports`, and returns each distinct forecast with the
-    /// ports that it applies to. Neighbouring ports of a range are forecast together, unless some
-    /// group has a target for only one of them.
+    /// Forecasts the routing of `key` for all `ports`, and returns each distinct forecast with its
+    /// ports. Neighbouring ports of a range share one forecast if the same groups serve them.
     fn route_all(&self, key: KeyRef<'_>, ports: &[Port]) -> Vec<(Forecast, Vec<Port>)> {
         let (config, stick) = (&self.service.config, self.stick(key));
         let groups = Vec::from_iter(self.generation.groups.of_service(config.id));
@@ -384,8 +383,8 @@ impl Forecaster<'_> {
         }
     }
 
-    /// Adds the forecast for a client that needs a new group. `left` is the client's previous
-    /// group, if the forecast assumes that a connect to that group has just failed.
+    /// Adds the forecast for a client that needs a new group. `left` is set if the forecast assumes
+    /// that the client has just failed to connect to its previous group, and holds that group.
     fn choose(&self, forecast: &mut Forecast, key: KeyRef<'_>, port: Port, left: Option<&Group>) {
         let (groups, config, now) = (
             &self.generation.groups,

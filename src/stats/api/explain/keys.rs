@@ -7,7 +7,7 @@ use crate::config::ClientKey;
 use crate::stick_table::listing::EntryView;
 use crate::stick_table::{ClientIp, Cursor, Key, KeyParts, KeyRef, PageLimits};
 
-/// The most keys of one client that are explained.
+/// The maximum number of one client's keys that an explanation covers.
 const MAX_KEYS: usize = 5;
 /// The limits for searching the stick table if the request gives only part of a key: an address, or
 /// a value from the first message.
@@ -23,8 +23,9 @@ impl Forecaster<'_> {
     }
 
     /// Returns the client's keys in this service. If the request gives a complete key, returns only
-    /// that key. Otherwise returns the keys `seen` in the client's connections and the keys of its
-    /// sticks, or the incomplete key if there are none.
+    /// that key. If it gives only a part, such as the address, returns the keys `seen` in the
+    /// client's connections and the keys of its sticks. If there are none, returns that part as a
+    /// key.
     pub fn keys<'k>(&self, seen: impl Iterator<Item = &'k Key>) -> Vec<Key> {
         let (config, rule) = (&self.service.config, self.rule());
         let (table, now) = (&self.sources.table, self.sources.clock.now());

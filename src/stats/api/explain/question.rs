@@ -65,8 +65,9 @@ impl<'g> Question<'g> {
             .or_else(|_| format!("{text}:0").parse())
             .map(|it| it.ip().to_string());
         let key = Key::parse(without_port.as_deref().unwrap_or(text)).ok();
-        // Use the parsed key only if it names no service or a configured service. Other text with
-        // an `@`, such as a SIP Call-ID, merely looks like a key with a service name.
+        // Treat the text as a key only if it has no `SERVICE@` prefix, or the prefix names a
+        // configured service. Other text with an `@`, such as a SIP Call-ID, merely looks like such
+        // a key.
         let parts = key.as_ref().map(|it| it.as_ref().parts());
         let parts = parts.filter(|it| it.service.is_none_or(|name| names.contains(&name)));
         if let Some(parts) = parts {

@@ -3,7 +3,7 @@
 //! Moving the traffic breaks all open connections, and if no node is ready, no client is served. A
 //! node that can serve is therefore ready, unless another node has fewer unreachable groups. Each
 //! node publishes its unreachable groups as an *offer* in the Raft log of the health checks. All
-//! nodes read the same log, so the node with the best offer is always ready.
+//! nodes compare the same offers, so the node with the fewest unreachable groups is always ready.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -17,8 +17,8 @@ use crate::util::clock::Millis;
 /// How long a state of the stick table must last before it affects readiness. A shorter state is
 /// only a transition, as during an election.
 const MIN_STATE_DURATION: Duration = Duration::from_secs(1);
-/// How long the nodes' last offers (their lists of unreachable groups) are still used after this
-/// node has lost its lease in the Raft group of the health checks. It is long enough for an
+/// How long this node keeps using the nodes' last published lists of unreachable groups, after it
+/// has lost contact with the leader of the health checks' Raft group. It is long enough for an
 /// election.
 const MAX_OFFER_AGE: Duration = Duration::from_secs(3);
 
@@ -36,9 +36,9 @@ pub(super) struct Facts {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Source {
     Held,
-    /// The host has no `bind_source` address, so health checks cannot run, but the node may still
-    /// be ready. Either some targets need no such address, or the address may be the virtual IP
-    /// (`freebind`), which only a ready node gets.
+    /// The host has none of the `bind_source` addresses, but the node may still be ready. Either
+    /// some targets can be reached without such an address, or `freebind` is set. With `freebind`,
+    /// the address may be a virtual IP that the host gets only once the node is ready.
     Awaited,
     Lost,
 }
@@ -49,18 +49,19 @@ pub(super) struct ClusterFacts {
     pub table: Table,
     pub no_quorum_after: Duration,
     pub groups: Vec<GroupFacts>,
-    /// The groups that each serving node, including this node, has reported as unreachable in the
-    /// Raft log of the health checks.
+    /// For each serving node, including this node, the groups that it cannot reach. The nodes
+    /// publish these lists in the Raft log of the health checks.
     pub offers: Offers,
-    /// Whether `offers` is up to date, because this node has a lease in the Raft group of the
-    /// health checks.
+    /// Whether `offers` (each node's unreachable groups) is up to date. That is the case while this
+    /// node has a lease from the leader of the health checks' Raft group.
     pub are_offers_current: bool,
 }
 
 /// How this node's replicated stick table currently treats new connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Table {
-    /// The node has a lease, and routes clients by the cluster's stick table.
+    /// The node has a lease from the Raft leader, so it may route clients by its copy of the
+    /// cluster's stick table.
     Leased,
     /// Clients wait until the stick table has a leader.
     Waiting,
@@ -69,8 +70,9 @@ pub(super) enum Table {
     Starting,
     /// The node has no leader, and assigns groups by itself (`no_quorum = "assign"`).
     Assigning,
-    /// Clients are not served: `no_quorum = "refuse"` is in effect, the cluster rejects this node,
-    /// or the node waits for other nodes to update the stick table.
+    /// Clients are not served, for one of three reasons. `no_quorum = "refuse"` is in effect, the
+    /// cluster rejects this node, or this node is starting and other nodes have yet to add their
+    /// newer sticks or statuses to the Raft log.
     Refusing,
     /// Clients are reset because of `no_quorum = "refuse"`, and this node receives no messages from
     /// any other node.
@@ -87,8 +89,9 @@ pub(super) struct GroupFacts {
     pub fails_checks: bool,
     pub is_backup: bool,
     pub has_sticks: bool,
-    /// `None` if this node can reach the group. Otherwise, how much later other nodes may detect
-    /// the same outage. Only a longer difference is blamed on this node.
+    /// `None` if this node can reach the group. Otherwise, how long other nodes may need to detect
+    /// the same outage. If another node still reaches the group after that time, the fault is taken
+    /// to be this node's.
     pub unreachable: Option<Duration>,
 }
 
@@ -97,10 +100,11 @@ pub(super) struct GroupFacts {
 pub(super) enum NotReady {
     Stopping,
     NoSource,
-    /// This node's stick table cannot route any client.
+    /// This cluster node cannot use the stick table, for example because it has no leader, so it
+    /// serves no clients.
     NoTable,
-    /// Another node would serve better. Contains that node's id, and the groups that it reaches and
-    /// this node does not.
+    /// Another node reaches more groups. Contains that node's id, and the groups that it reaches
+    /// and this node does not.
     Better(NodeId, Vec<StickId>),
 }
 
@@ -114,8 +118,9 @@ pub(super) struct History {
     pub has_table: bool,
     trouble_since: Option<Millis>,
     offers_current_at: Option<Millis>,
-    /// For each pair of a better node and a group: since when that node has been able to reach the
-    /// group while this node has not. A better node is a node with fewer unreachable groups.
+    /// The time since which another node has been able to reach a group that this node cannot
+    /// reach, by node and group. Only nodes with fewer unreachable groups than this node are
+    /// included.
     pub behind_since: BTreeMap<(NodeId, StickId), Millis>,
 }
 
@@ -152,8 +157,9 @@ impl History {
         let (table, since) = *self.table.get_or_insert((cluster.table, now));
         let trouble = now.since(*self.trouble_since.get_or_insert(now));
         let is_settled = now.since(since) >= MIN_STATE_DURATION;
-        // Let clients wait for a leader for twice `no_quorum_after`. By then the `no_quorum` policy
-        // must have taken effect, even if a late proposal has restarted its timer.
+        // Stay ready while clients wait for a leader, for up to about twice `no_quorum_after`. The
+        // `no_quorum` policy normally ends the wait after `no_quorum_after`, but a proposal can
+        // restart that timer.
         let longest_wait = 2 * cluster.no_quorum_after + MIN_STATE_DURATION;
         match table {
             Table::Leased => (self.has_table, self.trouble_since) = (true, None),
@@ -188,8 +194,9 @@ impl History {
         let mut better = None;
         let offers = cluster.offers.iter();
         for (&node, theirs) in offers.filter(|(_, theirs)| theirs.len() < own.len()) {
-            // Time each group separately, so that servers that restart one after another do not
-            // look like a lasting difference between the nodes.
+            // Measure for each group separately how long only the other node has reached it.
+            // Otherwise, servers that restart one after another would look like a lasting
+            // difference between the nodes.
             let mut lasting = Vec::new();
             for &group in own.difference(theirs) {
                 let since = before.get(&(node, group)).copied().unwrap_or(now);
@@ -206,8 +213,8 @@ impl History {
     }
 }
 
-/// Returns the groups that clients need but this node cannot reach, each with its
-/// `GroupFacts::unreachable` delay.
+/// Returns the groups that clients need but this node cannot reach. Each group comes with the time
+/// that other nodes may need to detect the same outage.
 fn needed_but_unreachable(groups: &[GroupFacts]) -> BTreeMap<StickId, Duration> {
     let up = || groups.iter().filter(|group| group.status == Status::Up);
     let (is_any_up, uses_backups) = (up().next().is_some(), up().all(|group| group.is_backup));

@@ -18,8 +18,8 @@ use crate::proxy::service::Service;
 use crate::stats::Sources;
 use crate::stick_table::replicated::node::NodeStats;
 
-/// How much later than another node this node may first resolve a target's host name. It allows for
-/// two DNS lookups.
+/// How long a target's host name may stay unresolved on this node, while another node reaches the
+/// target, before the other node is preferred. It allows for two DNS lookups.
 const LOOKUP_LAG: Duration = Duration::from_secs(10);
 /// How long a node without a leader waits for a message from any other voter before it considers
 /// itself cut off. Replies to vote requests arrive within this time, unless elections are
@@ -31,8 +31,8 @@ const CUT_OFF_AFTER: Duration = Duration::from_millis(700);
 /// replies.
 #[derive(Debug, Default)]
 pub(super) struct VoterContact {
-    /// The number of messages received from each other voter when the missing leader was first
-    /// noticed. `None` while there is a leader.
+    /// The number of messages that had been received from each other voter when this node first
+    /// noticed that it has no leader. `None` while there is a leader.
     before: Option<BTreeMap<NodeId, u64>>,
     since: Millis,
 }

@@ -38,10 +38,11 @@ use decision::{History, NotReady, Source};
 /// Reports whether this node should get the traffic
 ///
 /// This page is meant for keepalived, BGP speakers, load balancers and Kubernetes. The status is
-/// 503 only if the node is stopping, if a local problem makes it refuse every client, or if another
-/// live node of the cluster reaches more servers. Problems that all nodes share, such as drained
-/// groups or dead servers, leave the status at 200. The page is also served for OPTIONS. If the
-/// `Host` header names another server, the response has only the status.
+/// 503 only if the node is stopping or is a witness, if a local problem makes it refuse every
+/// client of a service, or if another live node of the cluster reaches more servers. Problems that
+/// all nodes share, such as drained groups or dead servers, leave the status at 200. The page is
+/// also served for OPTIONS. If the `Host` header is not an accepted name (`stats_hosts`), the
+/// response shows only the status.
 #[cfg_attr(test, utoipa::path(get, path = "/api/v1/ready", tag = "node",
     responses(
         (status = 200, description = "It should get the traffic", body = Ready),
@@ -137,9 +138,9 @@ impl Statistics {
         let facts = facts::read(&self.sources, &mut readiness.voter_contact);
         let now = self.sources.clock.now();
         if self.is_rejoining() {
-            // While the new process of an upgrade rejoins the cluster, repeat the decision from
-            // before the upgrade. Decide anew only if the node was ready and clients have now
-            // waited too long.
+            // While the new process of an upgrade rejoins the cluster, repeat the readiness
+            // decision from before the upgrade. Decide anew only if the node was ready, but its
+            // stick table has now been unusable for too long.
             let reasons = readiness.reasons.clone().unwrap_or_default();
             let ready = reasons.is_empty();
             readiness.history.has_table |= ready;
@@ -193,8 +194,8 @@ impl Statistics {
                     services.filter(|it| facts::source(it, &generation.groups) == Source::Lost);
                 let mut names: Vec<String> = lost.map(|it| it.config.suffix()).collect();
                 if names.is_empty() {
-                    // A source address has returned since the decision, so report the reason
-                    // without a service name.
+                    // The missing `bind_source` address has come back since the readiness was
+                    // decided, so there is no service to name. Report the reason without a name.
                     names.push(String::new());
                 }
                 let line = |name| format!("this host holds no address of bind_source{name}");

@@ -1,5 +1,5 @@
-//! Tests the readiness decision in simulated clusters. Each node publishes its offer (the groups
-//! that it cannot reach), and the other nodes read that offer one second later.
+//! Tests the readiness decision in simulated clusters. Each node publishes the groups that it
+//! cannot reach, and the other nodes read that list one second later.
 
 use std::time::Duration;
 
@@ -20,16 +20,15 @@ use crate::util::clock::Millis;
 /// The number of seconds by which one node may be later than another in detecting that a server has
 /// died or returned.
 const LAG: u64 = 4;
-/// The number of seconds after the last change in a cluster by which every node's readiness has
-/// settled.
+/// The number of seconds that every node's readiness needs to settle after a change in the cluster.
 const LONG: u64 = 9;
 const GROUPS: u32 = 3;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
     Serves,
-    /// The node serves clients, but runs an older release that does not publish its unreachable
-    /// groups.
+    /// The node serves clients, but runs an older release that does not report its unreachable
+    /// groups to the other nodes.
     Older,
     /// The node serves clients, but has no leader in the Raft group of the health checks.
     WithoutVotes,
@@ -74,7 +73,8 @@ fn facts(cluster: ClusterFacts) -> Facts {
 
 #[derive(Clone, Default)]
 struct Cluster {
-    /// For each node, the history of its readiness decision, and its last copy of `log`.
+    /// For each node, the state of its readiness decision, and its last copy of `log` (every node's
+    /// unreachable groups).
     nodes: [(History, Offers); 3],
     log: Offers,
     second: u64,

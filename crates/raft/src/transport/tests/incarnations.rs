@@ -9,7 +9,7 @@ use crate::wire::fuzz::endpoint::{self, Endpoint};
 use crate::wire::hello::LocalNode;
 use crate::wire::rejection::Rejection;
 
-/// Returns the identity of a second process that uses node id 2, with this `incarnation`.
+/// Returns the handshake data of a second process that uses node id 2, with this `incarnation`.
 fn second(incarnation: Incarnation) -> LocalNode {
     LocalNode {
         incarnation,

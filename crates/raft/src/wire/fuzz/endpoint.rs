@@ -34,7 +34,7 @@ pub fn incarnation(id: u64) -> Incarnation {
     }
 }
 
-/// Returns the identity of node `id` in a test cluster of the nodes 1 to 3, without a secret.
+/// Returns the handshake data of node `id` in a test cluster of the nodes 1 to 3, without a secret.
 pub fn local_node(id: u64) -> LocalNode {
     LocalNode {
         id: NodeId(id),

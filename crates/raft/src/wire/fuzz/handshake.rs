@@ -12,7 +12,7 @@ use crate::wire::secrets::Secrets;
 const MAX_HANDSHAKE_BYTES: usize = 8 * 1024;
 
 /// Generates two nodes from `bytes`, and runs their handshake. If no byte is corrupted, the nodes
-/// must accept each other exactly if their configurations match. If a byte is corrupted and a
+/// must accept each other if and only if their configurations match. If a byte is corrupted and a
 /// secret is in use, the handshake must fail.
 pub(super) fn run(bytes: &[u8]) {
     let mut source = Source::new(bytes);

@@ -21,8 +21,9 @@ use endpoint::{Endpoint, OTHER_SECRET, SECRET, local_node, secrets};
 
 pub use super::source::{Damage, Source};
 
-/// If the first byte of a fuzz input is at least this value, the remaining bytes are used to
-/// generate valid messages or nodes. Below this value, they are fed to the protocol unchanged.
+/// The threshold for the first byte of a fuzz input. If that byte is at least this value, the rest
+/// of the input is used to generate valid messages or nodes. Otherwise the rest is fed to the
+/// protocol as raw bytes.
 pub const GENERATED: u8 = 128;
 
 /// Decodes fuzz input as frames, and checks that each decoded message is unchanged after encoding
