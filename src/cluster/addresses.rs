@@ -19,9 +19,9 @@ use crate::stick_table::replicated::{LogView, MAX_NAMES};
 use crate::util::clock::Millis;
 use crate::util::stable_hash;
 
-/// If a node has switched away from an address twice within this time, the node avoids that address
-/// for this time. Otherwise two nodes that can reach different addresses would keep switching each
-/// other back and forth.
+/// If a node has switched away from a failed server address twice within this time, the node does
+/// not adopt that address from the Raft log for the same time again. Otherwise two nodes that can
+/// reach different addresses would keep switching each other back and forth.
 const AVOID_FOR: Duration = Duration::from_secs(60);
 
 /// Keeps this node's choice of address for each server host name equal to the choice in the Raft
@@ -40,23 +40,28 @@ enum Contact {
     Current,
     /// This node is waiting for a leader.
     Waiting,
-    /// This node is one of a pair and serves without a leader. Clients use the server address that
-    /// this node has chosen, so this choice is proposed later.
+    /// This node serves without a leader in a cluster of at most two nodes. Clients are already
+    /// using the server address that this node has chosen, so the node proposes that address once a
+    /// leader is back.
     Survivor,
-    /// This node serves without a leader, while a majority of the other nodes may be serving too.
+    /// This node serves without a leader in a cluster of three or more nodes. A majority may be
+    /// serving too, so this node will adopt the server address in the Raft log once it reaches a
+    /// leader.
     Minority,
 }
 
 /// This node's choice among the addresses of one server host name.
 #[derive(Debug, Default)]
 struct Choice {
-    /// The address that was in use at the last call of `decide`.
+    /// The server address that was in use at the last call of `decide`.
     address: Option<IpAddr>,
-    /// Set while this node's address still has to be proposed. The proposal is dropped if the Raft
-    /// log has changed the address after this index.
+    /// Set while the server address that this node has chosen still has to be proposed. The value
+    /// is the log index of the last change of the agreed address. A later change in the log cancels
+    /// the proposal.
     unsent_since: Option<Index>,
-    /// Whether this node has made a proposal since it last adopted the cluster's address. This
-    /// stops endless proposals between nodes whose DNS results have no address in common.
+    /// Whether this node has proposed a server address since it last adopted one from the Raft log.
+    /// If so, it does not propose again merely because its DNS result lacks the agreed address.
+    /// Otherwise two nodes with no address in common would propose for ever.
     was_proposed: bool,
     left: Option<Left>,
 }
@@ -77,7 +82,8 @@ enum Action {
 
 impl AddressSync {
     /// Adopts the server addresses from the Raft log, and proposes this node's own changes.
-    /// `is_current` means that this node has a lease and uses the same stick ids as the log.
+    /// `is_current` means that this node has a lease, and identifies its groups by the same ids as
+    /// the log.
     pub fn sync(
         &mut self,
         node: &Node,
@@ -90,8 +96,8 @@ impl AddressSync {
             return;
         }
         let roles = &log.roles;
-        // Treat a leaderless node as leaderless for one more call after it becomes current. The
-        // node may only just have read its Raft log.
+        // After a time without a leader, keep treating the node as leaderless for one call after
+        // `is_current` becomes true. The node may only just have read its Raft log.
         let was_current = std::mem::replace(&mut self.was_current, is_current);
         let is_alone = node.phase().decides_alone() && !(is_current && was_current);
         let contact = match (is_alone, is_current) {
@@ -109,8 +115,8 @@ impl AddressSync {
                 let host = stable_hash(host);
                 (GroupName { group, host }, Choice::default())
             });
-            // Skip groups that the Raft log does not have. The registry keeps a removed group while
-            // the group has connections.
+            // Skip groups that the Raft log does not have. Such groups can appear here because the
+            // registry keeps a removed group until its connections have ended.
             if roles.labels.contains_key(&group) {
                 let logged = roles.addresses.get(name).copied();
                 let action = choice.decide(&addresses.order(), logged, contact, now);
@@ -134,9 +140,9 @@ impl Action {
 }
 
 impl Choice {
-    /// Decides whether to propose this node's address, adopt the `logged` address, or do nothing
-    /// (`None`). `order` lists the addresses of the host name on this node, with the address in use
-    /// first.
+    /// Decides whether to propose the server address that this node uses, adopt the `logged`
+    /// address, or do nothing (`None`). `order` lists the addresses to which the server's host name
+    /// resolves on this node, with the address in use first.
     fn decide(
         &mut self,
         order: &[IpAddr],

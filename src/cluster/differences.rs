@@ -18,7 +18,7 @@ use crate::stick_table::replicated::{AgreedGroup, Roles};
 const MAX_DIFFERENCES: usize = 100;
 
 /// Returns one line of text for each difference between this node's configuration and the `agreed`
-/// settings. `number` converts a group's stick id to the text that operators see.
+/// settings. `number` converts a group's internal id to the number or name that operators see.
 pub(super) fn differences(
     agreed: &Agreed,
     names: &NodeNames,

@@ -21,8 +21,8 @@ pub(super) struct EventRecorder {
     pub names: Arc<NodeNames>,
     /// The number of times that this node has seen a new leader.
     pub leader_changes: Arc<AtomicU64>,
-    /// The file of the stick table that this node saved while it was standalone. The file is set
-    /// aside when the node joins a cluster.
+    /// The file of the stick table that this node saved while it was standalone. When the node
+    /// joins a cluster, the file is renamed so that it is no longer loaded.
     pub standalone_path: PathBuf,
 }
 

@@ -116,8 +116,8 @@ pub(super) fn lost_majority(status: &Status, plan: &FormPlan) -> Vec<(NodeId, &'
         Some(_) => None,
     };
     let lost: Vec<_> = status.voters.iter().filter_map(why_lost).collect();
-    // Report nothing before the log has an entry after the first: while a cluster forms, it is
-    // normal that some voters have no log.
+    // Report nothing while the log has only its first entry. The cluster is then still forming, and
+    // it is normal that some voters have no log.
     let has_worked = status.last.index > GENESIS;
     if has_worked && 2 * lost.len() >= status.voters.len() {
         lost

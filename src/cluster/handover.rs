@@ -20,8 +20,8 @@ use crate::stick_table::replicated::node::NodeCounts;
 use crate::util::histogram::Buckets;
 use crate::util::wait_until;
 
-/// How long an upgrade waits for another node to become leader, and then again for this node's
-/// leases.
+/// How long an upgrade waits for another node to take over leadership. The same limit then applies
+/// to the wait for this node's Raft leases.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The cluster statistics that the old process passes to the new process in an upgrade.
@@ -46,8 +46,8 @@ impl Requirements {
     /// Checks that the configuration of the new process meets these requirements.
     ///
     /// # Errors
-    /// The shared settings differ, or a member is missing from `[[peers]]`. The text includes
-    /// advice for the operator.
+    /// The settings that must be equal on all nodes have changed, or a member is missing from
+    /// `[[peers]]`. The text includes advice for the operator.
     pub(crate) fn are_met_by(
         &self,
         config: &ProcessSettings,
@@ -74,8 +74,8 @@ impl Requirements {
 }
 
 impl Cluster {
-    /// Returns the members and shared settings that the new process of an upgrade must have in its
-    /// configuration.
+    /// Returns what the configuration of an upgrade's new process must contain: the cluster's
+    /// current members, and the settings that must be equal on all nodes.
     pub fn requirements(&self) -> Requirements {
         let statuses = [&self.stick_table, &self.healthchecks].map(|it| it.status());
         let members = statuses
@@ -88,10 +88,12 @@ impl Cluster {
     }
 
     /// Prepares for an upgrade: hands leadership to another node, if possible, and waits until this
-    /// node has its leases.
+    /// node has a lease in both Raft groups. A node that already serves without a leader skips both
+    /// steps.
     ///
     /// # Errors
-    /// A Raft group has a fault, or no leader responds. A new process could then not serve clients.
+    /// A Raft group has a fault, or no leader responds in time. A new process could then not serve
+    /// clients.
     pub fn prepare_upgrade(&self) -> Result<(), String> {
         let members = [&self.stick_table, &self.healthchecks];
         for member in members {
@@ -120,8 +122,8 @@ impl Cluster {
         self.stick_table.handle.accept_side_streams(handler);
     }
 
-    /// Waits until this node can serve clients, either with leases of both Raft groups or without a
-    /// leader. Returns `false` if `timeout` passes first.
+    /// Waits until this node can serve clients: either it has a lease in both Raft groups, or it
+    /// has begun to serve without a leader. Returns `false` if `timeout` passes first.
     pub fn await_leases(&self, timeout: Duration) -> bool {
         let checks = self.checks_lease();
         wait_until(timeout, || {

@@ -17,8 +17,8 @@ use crate::stick_table::replicated::ops::{Discovered, ORDERS, Op, SERVICES};
 pub(crate) struct GroupLink {
     pub node: Arc<Node>,
     orders: Mutex<Orders>,
-    /// Whether the groups' stick ids were taken from the Raft log. Until then, the ids are just the
-    /// group numbers from the configuration file.
+    /// Whether the ids by which sticks refer to this node's groups were taken from the Raft log.
+    /// Until then, the ids are just the group numbers from the configuration file.
     has_confirmed_ids: AtomicBool,
     due: (Sender<()>, Receiver<()>),
     needs_ids: AtomicBool,
@@ -40,25 +40,25 @@ impl GroupLink {
     }
 
     /// Returns whether a drain, disable or enable order can be written to the Raft log now. This
-    /// needs a lease, and members whose versions support orders.
+    /// node must have a lease, and every member's version must support such orders.
     pub fn can_log_orders(&self) -> bool {
         self.node.has_lease() && self.log().version >= ORDERS
     }
 
-    /// Locks this node's record of orders. While the lock is held, the sync thread applies no order
-    /// from the Raft log to this node's groups.
+    /// Locks this node's record of operators' drain, disable and enable orders. While the lock is
+    /// held, no such order from the Raft log is applied to this node's groups.
     pub fn orders(&self) -> MutexGuard<'_, Orders> {
         self.orders.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Locks this node's record of orders without blocking. Returns `None` while the supervisor
-    /// holds the lock for an order or a reload.
+    /// Locks this node's record of drain, disable and enable orders, without blocking. Returns
+    /// `None` while the supervisor thread holds the lock, such as during a reload.
     pub(super) fn try_orders(&self) -> Option<MutexGuard<'_, Orders>> {
         self.orders.try_lock().ok()
     }
 
-    /// Returns a channel that gets a message when the supervisor should save changed orders, or
-    /// take new stick ids from the Raft log.
+    /// Returns the channel that wakes the supervisor thread. A message means that changed drain or
+    /// disable orders must be saved, or that the groups must take their ids from the Raft log.
     pub fn due(&self) -> Receiver<()> {
         self.due.1.clone()
     }
@@ -73,20 +73,21 @@ impl GroupLink {
         self.wake_supervisor();
     }
 
-    /// Returns whether the sync thread has requested, since the last call, that the groups take
-    /// their stick ids from the Raft log. Clears the request.
+    /// Returns whether this node's groups must take their ids from the Raft log, and clears that
+    /// request. The sync thread makes the request if the ids differ from the log's or are
+    /// unconfirmed.
     pub fn take_stick_id_request(&self) -> bool {
         self.needs_ids.swap(false, Ordering::AcqRel)
     }
 
-    /// Returns the groups that the Raft log has, with their stick ids. Returns `None` while some
-    /// member's version is too old to exchange stick ids.
+    /// Returns the groups that the Raft log has, each with the id by which sticks refer to it.
+    /// Returns `None` until every member's version supports sharing these ids.
     pub fn known_groups(&self) -> Option<KnownGroups> {
         stick_ids::known_groups(&self.log(), self.node.identity().node)
     }
 
-    /// Updates the node's fallback stick table after groups got new stick ids. `before` and `after`
-    /// list the same groups, with the old and the new ids.
+    /// Rewrites the group ids in the fallback stick table, which this node uses without a leader.
+    /// `before` and `after` list the same groups, with the old and the new ids.
     pub fn change_ids(&self, before: &Groups, after: &Groups) {
         let ids = before.iter().zip(after.iter());
         let ids = ids.map(|(before, after)| (before.stick_id, after.stick_id));
@@ -94,7 +95,8 @@ impl GroupLink {
         self.node.fallback().change_ids(&changed.collect());
     }
 
-    /// Records that the current groups have taken their stick ids from the Raft log.
+    /// Records that this node's groups now use the ids from the Raft log, rather than just their
+    /// numbers in the configuration file.
     pub fn confirm_ids(&self) {
         self.has_confirmed_ids.store(true, Ordering::Release);
     }
@@ -118,7 +120,8 @@ impl GroupLink {
     }
 
     /// Returns whether the Raft log lists server addresses that this node has found through
-    /// `discover`. Also returns `true` if the log has no record of this node yet.
+    /// `discover`. Also returns `true` while this node is not registered in the log, because the
+    /// answer is then unknown.
     pub fn has_discovered(&self) -> bool {
         let roles = self.node.replica().roles();
         let own = roles.discovered.get(&self.node.identity().node);

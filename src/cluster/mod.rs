@@ -117,7 +117,8 @@ impl Cluster {
         &self.link
     }
 
-    /// Makes the sync thread check for work now.
+    /// Wakes the thread that syncs this node's groups with the Raft log, so that it checks for work
+    /// now.
     pub(crate) fn wake(&self) {
         self.sync.wake();
     }
@@ -142,19 +143,20 @@ impl Cluster {
     }
 
     /// Returns a reader of this node's lease in the Raft group "health checks". While the lease is
-    /// valid, this node's copy of the health votes is up to date.
+    /// valid, this node's copy of all nodes' health-check votes is up to date.
     pub fn checks_lease(&self) -> LeaseReader {
         self.healthchecks.handle.lease()
     }
 
-    /// Returns the handle through which the health checker casts this node's votes and reads the
-    /// cluster's verdicts.
+    /// Returns the handle through which this node submits its health check results to the cluster
+    /// as votes, and reads the majority's result for each check.
     pub fn health_votes(&self) -> HealthVotes {
         HealthVotes::new(self.health_votes.clone(), self.healthchecks.handle.clone())
     }
 
-    /// Connects the running proxy to the cluster. Delivers the lookup results that connections are
-    /// waiting for, and starts the ticker thread and the sync thread.
+    /// Connects the running proxy to the cluster. Delivers the stick table lookups that have
+    /// already finished. Starts the thread for the table's periodic work, and the thread that syncs
+    /// this node's groups with the Raft log.
     ///
     /// # Errors
     /// A thread cannot be started.
@@ -204,7 +206,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Checks that this running node can take over a new configuration.
+    /// Checks that a reload can apply the configuration `new` to this running node.
     ///
     /// # Errors
     /// The configuration gives this node another id or none, or `peer_secret_file` is unusable.
@@ -258,8 +260,9 @@ impl Cluster {
         self.sync.wake();
     }
 
-    /// Waits until the cluster has applied this node's configuration and orders, for at most
-    /// `APPLY_TIMEOUT`. Does not wait while this node serves without a leader.
+    /// Waits until the cluster has applied this node's configuration and its drain, disable and
+    /// enable orders, for at most `APPLY_TIMEOUT`. Does not wait while this node serves without a
+    /// leader.
     pub(crate) fn await_applied(&self, generation: &Generation) {
         self.sync.wake();
         let clock = Clock::start();
@@ -291,7 +294,8 @@ impl Cluster {
         self.own_table.save_now()
     }
 
-    /// Calls `act` with both Raft groups, in the shape that [`form`] takes.
+    /// Calls `act` with one [`FormTarget`] for each of the two Raft groups, so that `act` can pass
+    /// them to [`form`].
     pub(crate) fn with_form_targets<T>(
         &mut self,
         config: &ProcessSettings,
@@ -305,8 +309,8 @@ impl Cluster {
         }))
     }
 
-    /// Stops this node. Reports its open connections to the cluster a last time, and hands
-    /// leadership to another node.
+    /// Stops this node. First reports its open connections to the cluster a last time. If this node
+    /// leads a Raft group, it hands leadership to another node.
     pub fn stop(self) {
         drop(self.watched_drivers);
         self.node.report_last();
@@ -338,14 +342,15 @@ pub struct ClusterView {
     pub node: Arc<Node>,
     /// This node's member of the Raft group that replicates the stick table.
     pub stick_table: RaftMember,
-    /// This node's member of the Raft group that replicates the health votes.
+    /// This node's member of the Raft group that replicates the health-check votes.
     pub healthchecks: RaftMember,
     sync: Arc<SyncHandle>,
     names: Arc<NodeNames>,
 }
 
 impl ClusterView {
-    /// Returns the name of `node` for use in messages: its id with its host.
+    /// Returns the name of `node` for use in messages: its id with its host, or `this node` with
+    /// its id.
     pub(crate) fn name(&self, node: NodeId) -> String {
         self.names.name(node)
     }
@@ -393,7 +398,8 @@ impl ClusterView {
 pub(crate) fn policy(config: &ProcessSettings) -> Policy {
     Policy {
         balance: config.top_level().balance,
-        // A witness only votes and has no clients, so it never serves without a leader.
+        // A witness node only votes in Raft and has no clients, so it never serves without a
+        // leader.
         no_quorum: if config.is_witness {
             NoQuorum::Refuse
         } else {

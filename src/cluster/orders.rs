@@ -46,9 +46,10 @@ impl OwnOrder {
         }
     }
 
-    /// Returns this group's state after applying the `logged` order from the Raft log. An `enable`
-    /// overrides the configuration file only if it `is_news` (has just appeared in the log),
-    /// because a reload ends such an override.
+    /// Returns this group's state after applying `logged`, a drain, disable or enable order from
+    /// the Raft log. An `enable` starts to override the configuration file only if it has just
+    /// appeared in the log (`is_news`). Otherwise an old `enable` would return after a reload has
+    /// ended it.
     fn following(self, logged: GroupOrder, is_news: bool) -> OwnOrder {
         let overrides =
             is_news && logged.status == Some(Status::Up) && self.configured != Status::Up;
@@ -65,37 +66,40 @@ impl OwnOrder {
 #[derive(Debug, Default)]
 pub(super) struct OrderSteps {
     pub ops: Vec<Op>,
-    /// The groups whose order changes on this node. Each comes with the status that the Raft log
-    /// orders, or `None` if the order has ended.
+    /// The groups whose drain, disable or enable order changes on this node. Each comes with the
+    /// status that the Raft log prescribes, or `None` if the order has ended.
     pub changes: Vec<(OwnOrder, Option<Status>)>,
-    /// Whether the supervisor should save the groups' orders to disk again.
+    /// Whether the supervisor should save the groups' drain and disable orders to disk again.
     pub needs_saving: bool,
 }
 
 /// Tracks the drain, disable and enable orders that this node must still send to the Raft log, and
-/// the orders that it has taken from the log. The `u64` keys are group identities.
+/// the orders that it has taken from the log. Each `u64` key is a group's *identity*: a hash of its
+/// name, or of its targets if it has no name.
 #[derive(Debug, Default)]
 pub(crate) struct Orders {
     unsent: BTreeMap<u64, Unsent>,
-    /// The lasting orders of groups that were renamed or added again
-    /// ([`IdentityChanges::brought_along`]). They are sent only while the log's version is below
-    /// `APPLIED_ORDERS`.
+    /// The `--keep` orders of groups that were renamed or added again
+    /// ([`IdentityChanges::brought_along`]). They are sent only while the Raft log's version is
+    /// below `APPLIED_ORDERS`; from that version on, the log keeps track of them itself.
     brought_along: Vec<(u64, Option<Status>)>,
-    /// The Raft log's orders as this node last applied them. `None` until this process has had a
-    /// lease.
+    /// The drain, disable and enable orders in the Raft log, as this node last applied them. `None`
+    /// until it first applies them, which needs a lease.
     followed: Option<BTreeMap<u64, LoggedOrder>>,
-    /// Whether the Raft log keeps the lasting order of a group that is removed from a configuration
-    /// file. Nodes of earlier versions end such an order.
+    /// Whether the Raft log keeps a group's `--keep` order after the group is removed from a
+    /// configuration file. Nodes of earlier versions end such an order.
     log_keeps_removed: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Unsent {
     order: GroupOrder,
-    /// The group's stick id, if an operator gave the order. `None` if this node derived the order
-    /// itself; any newer order in the Raft log then takes precedence.
+    /// Set to the group's id if an operator gave this drain, disable or enable order. `None` if
+    /// this node generated the order itself, such as to end an order at a reload; any newer order
+    /// in the Raft log then takes precedence.
     number: Option<StickId>,
-    /// The log index of the group's latest order that this node had seen when it queued this order.
+    /// The log index of the last drain, disable or enable order for this group, as far as this node
+    /// knew when it queued the new order.
     seen: Index,
 }
 
@@ -111,16 +115,16 @@ impl Unsent {
 }
 
 impl Orders {
-    /// Queues an operator's order for the Raft log. `own` is the group with the order already
-    /// applied on this node.
+    /// Queues an operator's drain, disable or enable order for the Raft log. `own` is the state of
+    /// the group after this node has applied the order.
     pub fn give(&mut self, own: OwnOrder, is_enable: bool) {
         let mut order = own.order;
         order.status = is_enable.then_some(Status::Up).or(order.status);
         self.send(order, own.stick_id);
     }
 
-    /// Queues a saved lasting order for the Raft log, such as an order that an earlier process
-    /// could not send. A `lasting` of `None` ends the group's order.
+    /// Queues a `--keep` order for the Raft log, such as a saved order that an earlier process
+    /// could not send. If `lasting` is `None`, the group's drain or disable order ends.
     pub fn give_saved(&mut self, group: u64, lasting: Option<Status>) {
         self.send(GroupOrder::lasting(group, lasting), NO_GROUP);
     }
@@ -136,8 +140,8 @@ impl Orders {
         keeps_out
     }
 
-    /// Ends the plain orders (orders given without `--keep`) of each group whose identity `ends`
-    /// accepts. This covers both unsent orders and orders in the Raft log.
+    /// Ends the drain and disable orders that were given without `--keep`, both those still queued
+    /// and those in the Raft log. `ends` selects the groups by their identity hash.
     pub fn end_plain(&mut self, log: &LogView, ends: impl Fn(u64) -> bool) {
         let is_ending = |order: GroupOrder| order.is_plain() && ends(order.group);
         for unsent in self.unsent.values_mut().filter(|it| is_ending(it.order)) {
@@ -151,8 +155,9 @@ impl Orders {
         }
     }
 
-    /// Updates the queued orders after this node's groups have changed. An operator's unsent order
-    /// moves to the new identity of a renamed group.
+    /// Updates the queued drain, disable and enable orders after this node's groups have changed.
+    /// Orders refer to a hash of the group's name, so an operator's queued order for a renamed
+    /// group moves to the new hash.
     pub fn follow_groups(&mut self, changes: &IdentityChanges) {
         let mut moved = Vec::new();
         for &(old, group) in &changes.renamed {
@@ -177,9 +182,9 @@ impl Orders {
         }
     }
 
-    /// Returns the lasting order to save for a group that was removed from the configuration file.
-    /// `saved` is the order that is on disk now. If the Raft log should have that order but lacks
-    /// it, the order is queued for the log.
+    /// Returns the `--keep` order to save for a group that was removed from the configuration file.
+    /// `saved` is the order that is on disk now. If the Raft log keeps such orders but lacks this
+    /// one, the order is also queued for the log.
     pub fn of_removed(&mut self, group: u64, saved: Option<Status>) -> Option<Status> {
         if let Some(unsent) = self.unsent.get(&group) {
             return unsent.order.lasting;
@@ -196,22 +201,26 @@ impl Orders {
         saved
     }
 
-    /// Returns whether an operator has given this node an order for `group` that is not in the Raft
-    /// log yet.
+    /// Returns whether an operator has given this node a drain, disable or enable order for `group`
+    /// that is not in the Raft log yet.
     pub fn is_unsent(&self, group: u64) -> bool {
         self.unsent
             .get(&group)
             .is_some_and(|it| it.number.is_some())
     }
 
-    /// Returns whether all orders that this node has queued are in the Raft log.
+    /// Returns whether all drain, disable and enable orders that this node has queued are in the
+    /// Raft log.
     pub fn are_sent(&self) -> bool {
         self.unsent.is_empty()
     }
 
-    /// Compares the orders of this node's `groups` with the Raft log. Returns the operations to
-    /// propose, and the log's orders to apply locally. The node must have a lease. `is_cold` means
-    /// that this process did not start through an upgrade.
+    /// Compares the drain, disable and enable orders of this node's `groups` with the Raft log.
+    /// Returns the operations to propose, and the log's orders to apply locally. The node must have
+    /// a lease.
+    ///
+    /// `is_cold` means that this process was started normally, not by an upgrade. Such a start ends
+    /// the orders that this node had sent without `--keep`.
     pub(super) fn decide(
         &mut self,
         groups: &[OwnOrder],
@@ -221,8 +230,9 @@ impl Orders {
     ) -> OrderSteps {
         let (logged, unsent_before) = (&log.roles.orders, self.unsent.len());
         if log.version < ORDERS {
-            // Some member is too old for shared orders, so orders stay local. Keep an order queued
-            // only if the log has an older order for the group, which must be replaced later.
+            // Some member is too old to share drain and disable orders, so they stay local. Keep an
+            // order queued only if the log has an older order for the group, which must be replaced
+            // later.
             self.unsent.retain(|group, _| logged.contains_key(group));
             self.brought_along
                 .retain(|(group, _)| logged.contains_key(group));
@@ -232,8 +242,8 @@ impl Orders {
             };
         }
         if log.version < FAILOVERS {
-            // Clear the hold mark, because older nodes cannot tell a health check's hold from a
-            // `--keep` order.
+            // Send an order from a `rise = "manual"` health check as an ordinary `--keep` order,
+            // because older nodes cannot tell the two apart.
             self.unsent
                 .values_mut()
                 .for_each(|it| it.order.is_hold = false);
@@ -253,8 +263,9 @@ impl Orders {
             }
         }
         let member = log.agreed.members.get(&own);
-        // Skip a group until the log has its current identity. Only then has the log moved a
-        // renamed group's order to that identity.
+        // Skip a group until the log has its current identity (the hash of its name or targets).
+        // After a rename, only then has the log moved the group's drain or disable order to the new
+        // identity.
         let is_stated = |group: &&OwnOrder| {
             let stated = member.and_then(|it| it.config.group(group.stick_id)?.identity);
             log.version < APPLIED_ORDERS || stated == Some(group.order.group)
@@ -274,8 +285,9 @@ impl Orders {
         }
     }
 
-    /// Returns the group with the Raft log's order applied, and the status that the log orders.
-    /// Returns `None` if nothing changes, or if an operator's order for the group is still unsent.
+    /// Applies the latest drain, disable or enable order to `group`. Returns the group's new state
+    /// and the ordered status. Returns `None` if nothing changes, or if an operator's order for the
+    /// group has not reached the Raft log yet.
     fn follow(
         &mut self,
         group: OwnOrder,
@@ -283,8 +295,9 @@ impl Orders {
     ) -> Option<(OwnOrder, Option<Status>)> {
         let identity = group.order.group;
         let Some(order) = self.latest(identity, logged) else {
-            // The log has no order for this group, so queue the local order. That order dates from
-            // a time when this node was standalone, or when its peers were too old to share orders.
+            // The log has no drain or disable order for this group, so queue the local order, if
+            // any. Such an order was given while this node was standalone, or while its peers were
+            // too old to share orders.
             if group.order.keeps_out() {
                 self.derive(group.order, logged);
             }
@@ -296,15 +309,17 @@ impl Orders {
         (new != group && !self.is_unsent(identity)).then_some((new, order.status))
     }
 
-    /// Queues an operator's order for the Raft log, replacing any queued order for the same group.
+    /// Queues an operator's drain, disable or enable order for the Raft log, replacing any queued
+    /// order for the same group.
     fn send(&mut self, order: GroupOrder, number: StickId) {
         let logged = self.followed.as_ref().and_then(|it| it.get(&order.group));
         self.unsent
             .insert(order.group, Unsent::new(order, Some(number), logged));
     }
 
-    /// Queues an order that this node has derived itself, based on the `logged` orders. Does
-    /// nothing if an operator's order for the group is already queued.
+    /// Queues a change of a group's drain or disable order that this node has generated itself,
+    /// such as the end of an order at a reload. Does nothing if an operator's order for the group
+    /// is already queued.
     fn derive(&mut self, order: GroupOrder, logged: &BTreeMap<u64, LoggedOrder>) {
         if !self.is_unsent(order.group) {
             let unsent = Unsent::new(order, None, logged.get(&order.group));
@@ -312,8 +327,8 @@ impl Orders {
         }
     }
 
-    /// Returns the newest order for `group`: this node's queued order if there is one, otherwise
-    /// the order in the Raft log.
+    /// Returns the newest drain, disable or enable order for `group`: this node's queued order if
+    /// there is one, otherwise the order in the Raft log.
     fn latest(&self, group: u64, logged: &BTreeMap<u64, LoggedOrder>) -> Option<GroupOrder> {
         let unsent = self.unsent.get(&group).map(|it| it.order);
         unsent.or(logged.get(&group).map(|it| it.order))

@@ -49,8 +49,9 @@ pub(crate) fn own_id_by_host(
     if !is_identified_by_host(config, environment) {
         return Ok(None);
     }
-    // Try without DNS first, but only if Raft listens on wildcard addresses. A specific listen
-    // address outranks a matching host name, and comparing it needs DNS.
+    // Try without DNS first, but only if Raft listens on wildcard addresses. Otherwise the best
+    // match is the peer whose `host` resolves to the listen address, and finding that peer needs
+    // DNS.
     let own = Own::find(config);
     if own.bound.iter().all(IpAddr::is_unspecified)
         && let Ok(id) = choose(&config.peers, &own, &|_| Vec::new())
@@ -130,8 +131,9 @@ fn choose(
     let is_stored = |peer: &PeerSettings| Some(node_id(peer.mac_address)) == own.stored;
     let is_own_name =
         |peer: &PeerSettings| is_name(peer) && is_same_name(&peer.host, &own.hostname);
-    // Try these rules in order. A matching host name ranks above a name that resolves to this
-    // machine, because DNS may briefly map another container's name to this container's address.
+    // Try these rules in order. A peer whose `host` is this machine's host name ranks above a peer
+    // whose `host` merely resolves to this machine. DNS may briefly map another container's name to
+    // this container's address.
     let rules: [&dyn Fn(&PeerSettings) -> bool; 5] = [
         &|peer| is_in(peer, &own.bound),
         &|peer| !is_name(peer) && is_in(peer, &own.addresses),

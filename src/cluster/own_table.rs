@@ -22,8 +22,8 @@ use crate::util::clock::Clock;
 use crate::util::state_file::{Disk, KeptFile, RealDisk};
 use crate::util::{counted, threads};
 
-/// The number of threads that [`OwnTable`] starts: two save the table, and one writes the
-/// [`AbsenceFile`].
+/// The number of threads that [`OwnTable`] starts. Two save the fallback stick table, and one
+/// writes the [`AbsenceFile`].
 pub(super) const THREADS: usize = 3;
 
 const ABSENCE_VERSION: u32 = 1;
@@ -142,9 +142,9 @@ impl AbsenceFile {
         }
     }
 
-    /// Loads into `node` the sticks (`entries`) that the previous process used without a leader. If
-    /// the `absence` file is missing, the sticks are still used and later submitted to the cluster,
-    /// but newer sticks in the Raft log take precedence.
+    /// Loads into `node` the sticks (`entries`) that the previous process used without a leader.
+    /// They are loaded even if the `absence` file is missing or unreadable. Without that file their
+    /// age is unknown, so the Raft log wins if it has another group for a client.
     pub fn restore(&mut self, node: &Node, mut entries: Vec<RestoredEntry>, was_clean: bool) {
         let path = self.file.path().display();
         match self.read() {
@@ -174,8 +174,9 @@ impl AbsenceFile {
         }
     }
 
-    /// Writes the node's current [`Absence`] to the file if the value has changed or the last write
-    /// failed. Returns whether the file is up to date.
+    /// Writes the node's current [`Absence`] (its period without a leader) to the file, or removes
+    /// the file if there is none. Does so only after a change or a failed write. Returns whether
+    /// the file is up to date.
     pub fn follow(&mut self, node: &Node) -> bool {
         let (version, absence) = (ABSENCE_VERSION, node.fallback().absence());
         if std::mem::replace(&mut self.written, absence) == absence {

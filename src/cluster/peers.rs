@@ -173,7 +173,8 @@ pub(super) struct PeerAddresses {
 
 #[derive(Default)]
 struct KnownAddresses {
-    /// The last address of every peer that this process has had in its configuration.
+    /// The last known address of each peer, including peers that were removed from the
+    /// configuration while this process ran.
     all: BTreeMap<NodeId, PeerAddress>,
     /// The list of peer addresses that was last passed to the Raft group.
     current: Vec<PeerAddress>,

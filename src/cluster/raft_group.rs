@@ -215,9 +215,9 @@ fn settings(group: RaftGroup, config: &ProcessSettings) -> Settings {
 
 /// Returns the top-level `expiration` that this node reports to the cluster.
 ///
-/// If the file only uses `key = "everybody"`, this is the lifetime of that single stick instead of
-/// the configured value. Nodes of earlier versions apply the reported value to that stick, and
-/// expect all nodes to report the same value.
+/// If the configuration has only `key = "everybody"`, all clients share one stick. The result is
+/// then that stick's fixed lifetime instead of the configured value. Nodes of earlier versions
+/// apply the reported value to that stick, and expect all nodes to report the same value.
 pub(crate) fn stated_expiration(config: &ProcessSettings) -> Duration {
     if config.is_for_everybody {
         KeyRef::without_address(None)

@@ -55,7 +55,8 @@ impl NodeRuntime {
         }
     }
 
-    /// Stores the stick table's Raft handle and the health votes. Call this once Raft has started.
+    /// Stores the stick table's Raft handle and the shared health-check votes. Call this once Raft
+    /// has started.
     pub fn attach_raft(&self, raft: Handle, votes: SharedVotes) {
         self.raft.get_or_init(|| (raft, votes));
     }
@@ -162,8 +163,8 @@ impl Runtime for Arc<NodeRuntime> {
     }
 }
 
-/// Returns whether there is a leader, and this node is that leader or has a connection to it. A
-/// leader that this node cannot send to cannot bring the node up to date.
+/// Returns whether there is a leader, and this node is that leader or has an outgoing connection to
+/// it. Without that connection, the leader gets no replies and cannot bring this node up to date.
 fn reaches_leader(status: &Status) -> bool {
     status.leader.is_some_and(|leader| {
         let peer = status.peers.iter().find(|it| it.id == leader);

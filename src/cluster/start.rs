@@ -115,8 +115,8 @@ pub(crate) fn check_stores(
     own_table::check(config, environment)
 }
 
-/// Returns the errors that a start would meet in this node's identity, its Raft stores and
-/// `peer_secret_file`. Changes nothing.
+/// Returns the errors that would stop a start while it finds this node in `[[peers]]`, opens the
+/// Raft stores and reads `peer_secret_file`. Changes nothing.
 pub(crate) fn start_errors(config: &ProcessSettings, environment: &Environment) -> Vec<StartError> {
     let stores = check_stores(config, environment).err();
     let secret = raft_group::secrets(config).err().map(StartError::from);
@@ -156,8 +156,9 @@ pub struct PreparedCluster {
 }
 
 impl PreparedCluster {
-    /// Creates the node without starting Raft. Checks the node's identity, its secret and its
-    /// listen addresses.
+    /// Creates the node without starting Raft. Checks that `[[peers]]` has an entry for this node,
+    /// that `peer_secret_file` is usable, and that the listen addresses are not loopback addresses
+    /// if a peer is remote.
     ///
     /// # Errors
     /// One of the checks fails, or the system supplies no random number.
@@ -198,7 +199,8 @@ impl PreparedCluster {
     }
 
     /// Loads the replicated stick table from disk in a thread, while the old process of an upgrade
-    /// still serves clients. Returns at `deadline` at the latest; `join` then waits for the rest.
+    /// still serves clients. Returns at `deadline` at the latest. If loading is unfinished by then,
+    /// `join` waits for it.
     pub(crate) fn load_table(&mut self, environment: &Environment, deadline: Instant) {
         let (own, group) = (self.own, RaftGroup::StickTable);
         let folder = environment.raft_path.join(group.folder());
@@ -285,8 +287,8 @@ impl PreparedCluster {
             raft_group::seed(parts.standalone_entries, config),
         )?;
         if stick_table.status().cluster.is_some() {
-            // This node already belongs to a cluster, so its table from standalone times is
-            // outdated.
+            // This node already belongs to a cluster, so any stick table that it saved while it was
+            // standalone is outdated.
             raft_group::set_standalone_table_aside(&parts.standalone_path);
         }
         let health_votes = SharedVotes::in_phase(own, node.shared_phase());

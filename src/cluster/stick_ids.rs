@@ -1,5 +1,5 @@
-//! Gives a group the same stick id on all nodes, even if their configuration files number the group
-//! differently.
+//! Gives a group the same *stick id* on all nodes, even if their configuration files number the
+//! group differently. The stick id is the id by which sticks refer to the group.
 //!
 //! The Raft log has a *label* for each stick id: the group's number, and hashes of its name and
 //! targets. A node reports its groups only under the ids that match these labels
@@ -18,14 +18,16 @@ use crate::groups::{Groups, StickId};
 use crate::stick_table::replicated::ops::{LABELS, Op};
 use crate::stick_table::replicated::{Labels, LogView, Roles};
 
-/// Returns whether the Raft log accepts group labels or already has some. Both are tested, because
-/// the log accepts no labels while a new member's version is unknown.
+/// Returns whether the Raft log accepts or already has group labels (a group's number, name and
+/// targets). The second test is needed because the log accepts no labels while a new member's
+/// version is unknown.
 pub(super) fn uses_labels(log: &LogView) -> bool {
     log.version >= LABELS || !log.roles.labels.is_empty()
 }
 
-/// Returns the groups in the Raft log, with their stick ids and labels. Returns `None` until all
-/// members support labels; until then, a group's number is its stick id.
+/// Returns the groups in the Raft log, each with its stick id (by which sticks refer to it) and its
+/// label (number, name and targets). Returns `None` until all members support labels; until then, a
+/// group's number is its stick id.
 pub(super) fn known_groups(log: &LogView, own: NodeId) -> Option<KnownGroups> {
     if !uses_labels(log) {
         return None;
@@ -40,7 +42,7 @@ pub(super) fn known_groups(log: &LogView, own: NodeId) -> Option<KnownGroups> {
     })
 }
 
-/// Returns the group number to show to operators for a stick id. The number comes from this node's
+/// Returns the number under which operators know the group `id`. The number comes from this node's
 /// configuration file, or from another node's file if this node lacks the group.
 pub(crate) fn shown_number(groups: &Groups, roles: &Roles, id: StickId) -> GroupId {
     let own = groups.of_stick(id);
@@ -52,17 +54,18 @@ pub(crate) fn shown_number(groups: &Groups, roles: &Roles, id: StickId) -> Group
 #[derive(Default)]
 pub(super) struct OwnLabels {
     own: Vec<(StickId, Label)>,
-    /// The Raft log's labels at the last comparison, if that comparison confirmed this node's stick
-    /// ids.
+    /// The Raft log's group labels (number, name and targets) at the last comparison. `None` unless
+    /// that comparison showed that this node uses the log's group ids.
     compared: Option<Labels>,
-    /// Whether this node's labels have been in the Raft log. They are then not sent again if
-    /// another node replaces them, or the two nodes would overwrite each other for ever.
+    /// Whether the Raft log has had this node's group labels (number, name and targets) at some
+    /// point. If another node replaces them after that, they are not sent again. Otherwise the two
+    /// nodes would overwrite each other's labels for ever.
     is_stated: bool,
 }
 
 impl OwnLabels {
-    /// Stores the stick ids and labels of the current groups. If they have changed, the comparison
-    /// with the Raft log starts afresh.
+    /// Stores the id and the label (number, name and targets) of each current group. If any has
+    /// changed, the comparison with the Raft log starts afresh.
     pub fn set(&mut self, own: Vec<(StickId, Label)>) {
         if self.own != own {
             *self = OwnLabels {
@@ -72,9 +75,9 @@ impl OwnLabels {
         }
     }
 
-    /// Returns whether this node's groups use the stick ids that the Raft log assigns to them.
-    /// `are_confirmed` means that the ids were taken from the log, and are not just the numbers in
-    /// the configuration file.
+    /// Returns whether this node's groups use the ids that the Raft log assigns to them. Also
+    /// returns `true` until all members support sharing these ids. `are_confirmed` means that the
+    /// ids were taken from the log, and are not just the numbers in the configuration file.
     pub fn are_agreed(&mut self, log: &LogView, own: NodeId, are_confirmed: bool) -> bool {
         let logged = &log.roles.labels;
         if self
@@ -94,8 +97,9 @@ impl OwnLabels {
         are_agreed
     }
 
-    /// Returns the operation that writes this node's group labels to the Raft log. Returns `None`
-    /// if the log already has the labels or cannot accept them yet.
+    /// Returns the operation that writes the labels (number, name and targets) of this node's
+    /// groups to the Raft log. Returns `None` if the log has already received them, or cannot
+    /// accept them yet.
     pub fn unstated(&mut self, version: u16) -> Option<Op> {
         let logged = self.compared.as_ref().filter(|_| version >= LABELS)?;
         let is_logged = |(id, label): &(StickId, Label)| {

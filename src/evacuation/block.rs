@@ -1,9 +1,9 @@
 //! Blocks the TCP and UDP packets of given IP addresses, using XFRM policies with `action block`
 //! (ip-xfrm(8)).
 //!
-//! Only a block freezes a socket: a socket keeps sending in repair mode, and even after its address
-//! is removed. XFRM policies outlive the process that made them, so each policy has a lifetime, and
-//! is renewed while it is needed.
+//! Blocking is the only way to silence a socket: a socket keeps sending in TCP repair mode, and
+//! even after its address is removed. XFRM policies outlive the process that made them. So each
+//! policy has a lifetime, and is renewed while it is needed.
 
 use std::io;
 use std::net::IpAddr;
@@ -22,9 +22,9 @@ use rustix::net::netlink::XFRM;
 
 use super::netlink::Netlink;
 
-/// How long a blocking policy lasts without renewal. If the receiving node's process crashes, its
-/// block must last until the address has left that node again. Otherwise its kernel would reset all
-/// the connections.
+/// How long a policy that blocks packets lasts without renewal. If tcpffee crashes on the receiving
+/// node, the policy must last until keepalived has taken the virtual IP from that node again.
+/// Otherwise its kernel would reset all the connections.
 const LIFETIME: Duration = Duration::from_secs(6);
 const RENEWAL: Duration = Duration::from_secs(1);
 
@@ -37,8 +37,8 @@ pub const OUTBOUND: &[u8] = &[XFRM_POLICY_OUT];
 #[derive(Debug)]
 pub struct Block {
     addresses: Vec<IpAddr>,
-    /// The time of the last renewal of the XFRM policies. It is no longer updated once a renewal
-    /// has come too late.
+    /// The time of the last renewal of the XFRM policies. After a renewal that came too late, the
+    /// time is no longer updated, so that `has_never_lapsed` stays false.
     renewed: Arc<Mutex<Instant>>,
     /// The thread that renews the XFRM policies. Dropping the sender makes the thread remove the
     /// policies and exit.
@@ -203,7 +203,7 @@ pub fn remove_leftovers(addresses: &[IpAddr]) {
 /// Checks that this process has the capability and the kernel support to block packets. Changes
 /// nothing.
 pub(crate) fn check_rights() -> io::Result<()> {
-    // Probe by deleting a policy that cannot exist, because its selector has no address family.
+    // Test this by deleting a policy that cannot exist, because its selector has no address family.
     match remove(Selector::default(), XFRM_POLICY_IN) {
         Err(error) if !matches!(error.raw_os_error(), Some(libc::ENOENT | libc::EINVAL)) => {
             Err(explain(error))

@@ -36,8 +36,8 @@ const REPLY_FLAGS: u16 = 5;
 pub struct Conntrack(Netlink);
 
 impl Conntrack {
-    /// Opens a netlink socket to the kernel's connection tracking. Returns `None` if this machine
-    /// tracks no connections at all, not even those between the nodes.
+    /// Opens a netlink socket to the kernel's connection tracking. Returns `None` if tracking is
+    /// not in use on this machine, which shows in a missing or empty conntrack table.
     pub fn open() -> io::Result<Option<Conntrack>> {
         let count = std::fs::read_to_string("/proc/sys/net/netfilter/nf_conntrack_count");
         if !count.is_ok_and(|it| it.trim() != "0") {

@@ -19,8 +19,9 @@ use crate::net::channel::is_closed;
 use crate::proxy::Proxy;
 use crate::util::counted;
 
-/// How long a node must have been ready before it can receive a move. keepalived's check script has
-/// to pass twice before keepalived lets the node take an address.
+/// How long `/api/v1/ready` must have reported a node as ready before the node can receive an
+/// evacuation. keepalived's check script has to pass twice before keepalived gives the node a
+/// virtual IP.
 const READY_FOR: Duration = Duration::from_secs(3);
 /// How long an evacuation waits for a node that is still joining the cluster or becoming ready.
 const JOINS_WITHIN: Duration = Duration::from_secs(30);
@@ -36,7 +37,7 @@ pub(super) const CANNOT_STAND_ASIDE: &str =
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Condition {
-    /// The movable addresses that the reporting node currently has.
+    /// The virtual IPs that the reporting node currently has.
     pub held: Vec<IpAddr>,
     /// An obstacle to a move that an operator has to fix.
     fault: Option<String>,
@@ -51,9 +52,9 @@ pub(crate) struct Forecast {
 }
 
 impl Shared {
-    /// Returns this node's condition for an evacuation. If `offer` is given, the node is judged as
-    /// the receiver of that offer. `is_thorough` also looks for faults that need not stop a move,
-    /// which can take a second.
+    /// Reports whether this node could take part in an evacuation now. If `offer` is given, the
+    /// node is judged as the receiver of those connections. `is_thorough` also checks keepalived
+    /// and conntrack, which can take a second.
     pub(super) fn condition(&self, offer: Option<&Offer>, is_thorough: bool) -> Condition {
         let check = || {
             offer
@@ -101,15 +102,15 @@ impl Shared {
             match link.answer(ANSWER_TIMEOUT) {
                 Ok(FromOther::Condition(condition)) => Ok(condition),
                 Ok(_) => Err(out_of_order()),
-                // The peer closed the link because its version does not support `Ask`. Assume no
-                // obstacle; only a real offer can reveal one.
+                // The peer closed the connection because its version does not support `Ask`. Assume
+                // that nothing prevents a move; only a real attempt can tell.
                 Err(error) if is_closed(&error) => Ok(Condition::default()),
                 Err(error) => Err(error),
             }
         };
         let mut others = with_each(self.peers(), ask);
-        // Prefer a peer that has movable addresses itself, because such a peer cannot go on standby
-        // while another peer receives.
+        // Prefer a receiver that already has virtual IPs. All other peers must give up their
+        // virtual IPs during a move, and such a peer refuses to do that.
         others.sort_by_key(|(_, it)| !it.as_ref().is_ok_and(|it| !it.held.is_empty()));
         Forecast { own, others }
     }
@@ -231,8 +232,8 @@ impl Forecast {
 }
 
 impl Evacuation {
-    /// Collects the condition of all nodes for a move that is about to begin. Skips the slow
-    /// checks.
+    /// Asks all nodes whether they could take part in an evacuation that is about to begin. Skips
+    /// the slow checks of keepalived and conntrack.
     pub fn forecast(&self) -> Forecast {
         self.shared.forecast(0, false)
     }

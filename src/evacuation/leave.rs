@@ -33,20 +33,21 @@ const HANDSHAKES_TIMEOUT: Duration = Duration::from_millis(3_700);
 const HANDSHAKES_GUESS: Duration = Duration::from_millis(300);
 /// The time limit for sending all sessions to the receiving node. The proxy is paused meanwhile.
 const COPY_TIMEOUT: Duration = Duration::from_secs(20);
-/// How long keepalived may take to remove the moving address from this node.
+/// How long keepalived may take to remove the moving virtual IP from this node.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long the receiving node may take to get the address after this node has released it. With
-/// `advert_int 1` and one lost advertisement, keepalived needs 3.6 s.
+/// How long the receiving node may take to get the virtual IP after this node has released it. With
+/// `advert_int 1` and one lost VRRP advertisement, keepalived needs 3.6 s.
 const TAKE_OVER_TIMEOUT: Duration = Duration::from_secs(4);
-/// After a failed move, how long this node waits for the address to come back.
+/// After a failed evacuation, how long this node waits for keepalived to return the virtual IP.
 const RETURN_TIMEOUT: Duration = Duration::from_secs(15);
-/// After a failed move, how long the address must stay on this node before the sessions resume.
-/// keepalived may not have reacted to the standby file yet, and may still remove the address.
+/// After a failed evacuation, how long the virtual IP must stay on this node before the sessions
+/// resume. keepalived may react late to this node's earlier request to remove the address.
 const RETURN_SETTLES: Duration = Duration::from_millis(300);
 const ABORT_POLL: Duration = Duration::from_millis(20);
 
-/// A move is abandoned if the receiving node refuses more than this number of sessions and also
-/// more than half of all. The fault then lies with that node, not with single sessions.
+/// An evacuation is abandoned if the receiving node refuses more than this number of sessions, and
+/// also more than half of all. The fault then lies with that node, not with single sessions. A node
+/// that is stopping goes ahead regardless.
 const TOLERATED_REFUSALS: usize = 10;
 
 pub(super) const NOTHING_TO_MOVE: &str =
@@ -62,12 +63,11 @@ struct Leaving<'a> {
     proxy: &'a Proxy,
     secrets: Secrets,
     id: u64,
-    /// The movable addresses that this node has.
+    /// The virtual IPs that this node has and is giving away.
     moving: Vec<IpAddr>,
-    /// The links to the other nodes that are on standby for this move, so that they do not take the
-    /// addresses.
+    /// The links to the other nodes that have agreed not to take the virtual IPs during this move.
     aside: Vec<Link>,
-    /// The packet blocks of the moving addresses, held while the proxy is paused.
+    /// The guards that block the packets of the moving virtual IPs while the proxy is paused.
     blocks: Vec<Arc<Block>>,
     departure: Departure,
 }
@@ -81,11 +81,11 @@ struct Receiver {
 
 /// What has happened to the sessions at the end of a move.
 enum Outcome<'a> {
-    /// The receiving node has the sessions. The fields are the guard that keeps this node on
-    /// standby, and the time for which the sessions were paused.
+    /// The receiving node has the sessions. The guard, if any, makes keepalived keep the virtual
+    /// IPs off this node. The duration is how long the sessions were paused.
     Moved(Option<Hold<'a>>, Duration),
     Stay(String),
-    /// This node has lost the address, and cannot find out whether the receiving node has the
+    /// This node has lost the virtual IP, and cannot find out whether the receiving node has the
     /// sessions. The string is the reason.
     Unknown(String),
 }
@@ -99,9 +99,9 @@ enum Failure {
 }
 
 impl Evacuation {
-    /// Moves the movable addresses and their connections to the node named `to`, or else to the
-    /// first node that accepts them. If `is_last` is set, this node is stopping, and stays on
-    /// standby afterwards.
+    /// Moves this node's virtual IPs and their connections to the node named `to`, or else to the
+    /// first node that accepts them. `is_last` means that this node is stopping, so keepalived must
+    /// not give it the addresses back.
     ///
     /// # Errors
     /// The move has failed. The report gives the reasons, and what has happened to the connections.
@@ -178,8 +178,9 @@ impl<'a> Leaving<'a> {
         })
     }
 
-    /// Finds a receiver among `candidates`, and puts all other peers on standby. Adds each obstacle
-    /// to `reasons`. Returns `None` if the move cannot go ahead.
+    /// Finds a receiver among `candidates`, and makes all other reachable peers agree not to take
+    /// the virtual IPs. Adds each obstacle to `reasons`. Returns `None` if the move cannot go
+    /// ahead.
     fn agree<'p>(
         &mut self,
         peers: &[Peer],
@@ -235,8 +236,8 @@ impl<'a> Leaving<'a> {
     }
 }
 
-/// Returns whether `error` means that a node is unreachable or stopped. A move can ignore such a
-/// node: a stopped node is on standby anyway.
+/// Returns whether `error` means that a node is unreachable or stopped. An evacuation can ignore
+/// such a node: when tcpffee stops, it tells keepalived not to take the virtual IPs.
 pub(super) fn is_unreachable(error: &io::Error) -> bool {
     use ErrorKind::{ConnectionRefused, HostUnreachable, NetworkUnreachable, TimedOut};
     matches!(
@@ -303,14 +304,15 @@ impl<'a> Leaving<'a> {
         Ok(())
     }
 
-    /// Blocks the packets of the moving addresses, and sends the sessions to the receiver. On
-    /// success, this node is on standby until the returned guard is dropped.
+    /// Blocks the packets of the moving virtual IPs, and sends the sessions to the receiver. On
+    /// success, tells keepalived to keep those addresses off this node until the returned guard is
+    /// dropped.
     fn send_sessions(&mut self, receiver: &mut Receiver, is_last: bool) -> io::Result<Hold<'a>> {
         let (shared, link) = (self.shared, &mut receiver.link);
         let deadline = Instant::now() + COPY_TIMEOUT;
         self.blocks.push(shared.block.hold(&self.moving)?);
-        // Plan the departure before blocking outbound packets. Planning starts new connects, which
-        // would fail under the block.
+        // Plan the departure before blocking outbound packets. Planning accepts the queued clients
+        // and connects to their servers, which would fail under the block.
         self.departure = self.proxy.plan_departure(&self.moving)?;
         self.blocks
             .push(Arc::new(Block::start(&self.moving, OUTBOUND)?));
@@ -370,8 +372,9 @@ impl<'a> Leaving<'a> {
         self.abort(&receiver.peer, reason, paused_at)
     }
 
-    /// Asks the receiver not to commit the move, and waits until the address is back on this node.
-    /// Returns `Moved` if the receiver has already committed.
+    /// Asks the receiver not to take over the connections, and waits up to `RETURN_TIMEOUT` until
+    /// the virtual IPs are back on this node. Returns `Moved` if the receiver has already taken
+    /// over. Returns `Unknown` if it does not reply and the addresses stay away.
     fn abort(&mut self, peer: &Peer, reason: String, paused_at: Instant) -> Outcome<'a> {
         let deadline = Instant::now() + RETURN_TIMEOUT;
         let mut is_aborted = false;
@@ -399,7 +402,7 @@ impl<'a> Leaving<'a> {
     }
 
     /// Sends `Abort` to the receiver on a new link. Returns the link if the receiver has abandoned
-    /// the move, and `None` if it has already committed.
+    /// the move, and `None` if it has already taken over the connections.
     fn ask_to_abort(&self, peer: &Peer) -> io::Result<Option<Link>> {
         let mut link = Link::connect(peer.address, &self.secrets, &self.shared.addresses)?;
         link.send(&FromLeaving::Abort(self.id))?;
@@ -410,12 +413,12 @@ impl<'a> Leaving<'a> {
         }
     }
 
-    /// Closes this node's sessions on the addresses that have moved away, and lifts the packet
-    /// blocks.
+    /// Closes this node's sessions on the virtual IPs that have moved away, and stops blocking
+    /// their packets.
     fn close(&mut self, departure: &Departure) {
         self.proxy.close_moved(departure);
-        // Keep the packet blocks until the address is gone. Until then, the kernel would reply to
-        // packets of the closed sessions with resets.
+        // Keep blocking packets until the virtual IPs have left this node. Until then, the kernel
+        // would reply to packets of the closed sessions with resets.
         wait_until(RELEASE_TIMEOUT, || held_of(&self.moving).is_empty());
         self.blocks.clear();
         self.proxy.reset_stranded(departure);
@@ -425,8 +428,8 @@ impl<'a> Leaving<'a> {
 impl Drop for Leaving<'_> {
     fn drop(&mut self) {
         for link in &mut self.aside {
-            // Ignore a failure: a node that does not receive `Done` ends its standby after a
-            // timeout.
+            // Ignore a failure. A node that does not receive `Done` allows itself the virtual IPs
+            // again after a timeout.
             let _ = link.send(&FromLeaving::Done);
         }
     }

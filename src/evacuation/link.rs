@@ -101,8 +101,8 @@ impl Link {
     }
 }
 
-/// Sets the timeouts of a link's socket, and enables keep-alive probes. With the probes, a node on
-/// standby notices if the leaving node loses power.
+/// Sets the timeouts of a link's socket, and enables TCP keep-alive. With keep-alive, a node that
+/// waits for `Done` notices if the leaving node loses power.
 fn prepared(socket: TcpStream) -> io::Result<TcpStream> {
     socket.set_nodelay(true)?;
     socket.set_read_timeout(Some(ANSWER_TIMEOUT))?;

@@ -25,7 +25,7 @@
 //! The messages are JSON, and sessions are encoded as in an upgrade. A new field needs a default. A
 //! node closes the link if it receives an unknown message. Any other change needs a new `FORMAT`.
 
-mod block; // blocks the packets of the addresses during a move
+mod block; // blocks the packets of the virtual IPs during a move
 mod conntrack; // adds arriving connections to the firewall's connection tracking
 mod forecast; // predicts whether a move would succeed now
 mod leave; // the steps of the node that gives its connections away
@@ -33,9 +33,9 @@ mod link; // the TCP connection between two nodes during a move
 mod netlink; // sends netlink requests to the kernel
 mod notices; // state shared with the HTTP pages `health` and `ready`
 mod receive; // the steps of the receiving node and of the uninvolved nodes
-mod routes; // tests whether servers reply to the movable addresses
-mod standby; // writes the standby file that keepalived tracks
-mod watch; // monitors the addresses and the peers between moves
+mod routes; // tests whether servers reply to connections from the virtual IPs
+mod standby; // writes the file that makes keepalived keep the virtual IPs off this node
+mod watch; // monitors the virtual IPs and the peers between moves
 
 use std::collections::VecDeque;
 use std::io;
@@ -65,28 +65,29 @@ use watch::Watch;
 /// The version of the messages that nodes exchange in an evacuation.
 const FORMAT: u32 = 1;
 
-/// A message from the node that gives its connections away. A link begins with `Offer`, `Ask`,
-/// `StandAside` or `Abort`.
+/// A message from the node that gives its connections away. The first message on a connection
+/// between two nodes is `Offer`, `Ask`, `StandAside` or `Abort`.
 #[derive(Debug, Serialize, Deserialize)]
 enum FromLeaving {
     Offer(Offer),
-    /// Asks whether the other node would accept this offer, without starting a move. The reply is a
-    /// `Condition`.
+    /// Asks whether the other node could take over the connections that `offer` describes, without
+    /// starting a move. The reply is a `Condition`.
     Ask {
         offer: Offer,
         is_thorough: bool,
     },
-    /// Requests that the other node does not take the movable addresses until it receives `Done`.
+    /// Requests that the other node does not take the virtual IPs until it receives `Done`.
     StandAside,
-    /// Requests that the receiving node does not commit the move with this id, and does not take
-    /// the addresses until it receives `Done`.
+    /// Requests that the receiving node abandons the move with this id, unless it has already taken
+    /// over. It must then not take the virtual IPs until it receives `Done`.
     Abort(u64),
     Sessions(MovedSessions),
     Complete(HandedRates),
     Done,
 }
 
-/// The leaving node's description of the addresses and connections that it proposes to move.
+/// The leaving node's description of the virtual IPs and connections that it proposes to move to
+/// another node.
 #[derive(Debug, Serialize, Deserialize)]
 struct Offer {
     format: u32,
@@ -96,8 +97,8 @@ struct Offer {
     now: Millis,
     /// The virtual IP addresses that move to the receiving node.
     addresses: Vec<IpAddr>,
-    /// The socket addresses on the moving IP addresses at which the leaving node accepts clients:
-    /// first for TCP, then for UDP.
+    /// The leaving node's listening addresses and ports on the moving virtual IPs: first for TCP,
+    /// then for UDP.
     listeners: [Vec<SocketAddr>; 2],
     sessions: usize,
     /// Whether the leaving node's version supports the reply `AcceptedExcept`.
@@ -111,11 +112,12 @@ enum FromOther {
     Ready {
         workers: usize,
     },
-    /// The sender will not take the addresses, and has not committed the move.
+    /// The reply to `StandAside` or `Abort`: the sender has not taken over the connections, and
+    /// will not take the virtual IPs.
     Aside,
     Accepted,
-    /// The receiving node has rebuilt all sessions except the listed ones. Each item is a session's
-    /// position in the transfer, and the reason.
+    /// The receiving node has rebuilt all sessions except the listed ones. Each item has a
+    /// session's position in the transfer, and the reason why it could not be rebuilt.
     AcceptedExcept(Vec<(usize, String)>),
     Condition(forecast::Condition),
     Running,
@@ -128,7 +130,7 @@ enum FromOther {
 pub(crate) struct Evacuation {
     shared: Arc<Shared>,
     offers: Receiver<OfferedMove>,
-    /// Monitors the movable addresses between moves. `None` on a witness, and if
+    /// Monitors the virtual IPs between evacuations. `None` on a witness, and if
     /// `movable_addresses` is empty.
     watch: Option<Watch>,
 }
@@ -140,13 +142,13 @@ struct Shared {
     standby: Standby,
     block: InboundBlock,
     decisions: Decisions,
-    /// The addresses of the last move that this node agreed to receive. Initially, all movable
-    /// addresses.
+    /// The virtual IPs of the last evacuation that this node agreed to receive. Initially, all of
+    /// `movable_addresses`.
     coming: Mutex<Vec<IpAddr>>,
     proxy: View,
     cluster: Option<ClusterView>,
     notices: Arc<Notices>,
-    /// Passes moves that other nodes offer to the supervisor thread.
+    /// Passes other nodes' requests to take over their connections to the supervisor thread.
     offers: Sender<OfferedMove>,
 }
 
@@ -200,9 +202,9 @@ fn held_of(addresses: &[IpAddr]) -> Vec<IpAddr> {
 }
 
 impl Evacuation {
-    /// Writes the standby file for keepalived, and starts replying to evacuation requests from
-    /// other nodes. `paths` are the PID file and the stick table's file, beside which the
-    /// evacuation's own files are placed.
+    /// Writes the standby file, which tells keepalived whether this node may have the virtual IPs.
+    /// Starts replying to evacuation requests from other nodes. `paths` are the PID file and the
+    /// stick table's file; the evacuation's own files are placed beside them.
     pub fn start(
         proxy: View,
         paths: [&Path; 2],
@@ -248,13 +250,13 @@ impl Evacuation {
         }
     }
 
-    /// Returns the channel on which moves offered by other nodes arrive. Pass each move to
-    /// [`Evacuation::receive`].
+    /// Returns the channel on which other nodes' requests to take over their connections arrive.
+    /// Pass each request to [`Evacuation::receive`].
     pub fn offers(&self) -> Receiver<OfferedMove> {
         self.offers.clone()
     }
 
-    /// Returns whether any movable address is currently assigned to this machine.
+    /// Returns whether any virtual IP in `movable_addresses` is currently assigned to this machine.
     pub fn has_addresses(&self) -> bool {
         !self.shared.held().is_empty()
     }
@@ -265,8 +267,8 @@ impl Evacuation {
         self.shared.notices.state().is_leaving = is_leaving;
     }
 
-    /// Signals keepalived that this node must not have the movable addresses until the next start.
-    /// Call this when the process is stopping.
+    /// Signals keepalived that this node must not have the virtual IPs until the next start. Call
+    /// this when the process is stopping.
     pub fn stay_on_standby(&self) {
         self.shared.standby.stay();
     }
@@ -330,15 +332,17 @@ impl Shared {
     }
 }
 
-/// Records, for the latest moves to this node, each move's id and whether the move was committed.
+/// The outcomes of the latest evacuations to this node: the id of each, and whether this node took
+/// over the connections.
 #[derive(Debug, Default)]
 struct Decisions(Mutex<VecDeque<(u64, bool)>>);
 
 impl Decisions {
     const KEPT: usize = 16;
 
-    /// Records `commits` as the outcome of the move `id`, unless the move already has an outcome.
-    /// Returns whether the move is committed.
+    /// Records the outcome of the evacuation `id`, unless it already has one. `commits` means that
+    /// this node takes over the connections. Returns the outcome that applies, which is the first
+    /// one recorded.
     fn decide(&self, id: u64, commits: bool) -> bool {
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(&(_, before)) = all.iter().find(|it| it.0 == id) {

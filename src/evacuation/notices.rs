@@ -3,8 +3,9 @@
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-/// How long `/api/v1/ready` keeps reporting this node as ready after a better node has appeared.
-/// This leaves time to move the connections before keepalived moves the address.
+/// The longest time for which `/api/v1/ready` keeps reporting this node as ready, once another node
+/// reaches more servers. This leaves time to move the connections before keepalived moves the
+/// virtual IP.
 const READY_WHILE_LEAVING: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Default)]
@@ -16,16 +17,16 @@ pub(super) struct State {
     /// The last result of `/api/v1/ready`: either the time since when this node has been ready, or
     /// the reason why it is not ready.
     pub ready: Option<Result<Instant, String>>,
-    /// The warning to show while this node, restarted after an evacuation, stays on standby until
-    /// it reaches a peer.
+    /// The warning to show while this node refuses the virtual IPs because it has restarted after
+    /// an evacuation and has not reached a peer yet.
     pub returning: Option<String>,
     pub is_leaving: bool,
     pub has_addresses: bool,
     pub better_node: Option<BetterNode>,
 }
 
-/// Another node that is better able to serve clients than this node, so this node should evacuate
-/// to it.
+/// Another node that reaches more servers than this node. This node should move its connections
+/// there.
 #[derive(Debug)]
 pub(super) struct BetterNode {
     pub host: String,
@@ -52,9 +53,9 @@ impl Notices {
         self.state().is_leaving
     }
 
-    /// Records the host of a node that can serve clients `better` than this node, if any. Returns
-    /// whether this node must keep reporting ready until it has evacuated. Otherwise keepalived
-    /// would move the addresses without their connections.
+    /// Records `better`, the host of a node that reaches more servers than this node, if any.
+    /// Returns whether `/api/v1/ready` must keep reporting ready until this node has evacuated.
+    /// Otherwise keepalived would move the virtual IPs without their connections.
     pub fn must_leave_for(&self, better: Option<String>) -> bool {
         let mut state = self.state();
         let Some(host) =

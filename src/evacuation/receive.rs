@@ -1,5 +1,5 @@
-//! The steps of an evacuation on the node that receives the connections, and on the other nodes,
-//! which go on standby meanwhile.
+//! The steps of an evacuation on the node that receives the connections, and on the uninvolved
+//! nodes, which must not take the virtual IPs meanwhile.
 
 use std::io;
 use std::net::IpAddr;
@@ -20,27 +20,31 @@ use crate::util::{counted, wait_until};
 /// The maximum number of simultaneous incoming evacuation links. The limit is needed because any
 /// host that reaches Raft's ports can open a link.
 const MAX_LINKS: usize = 16;
-/// How long an offered move waits for the supervisor to be free, and then again for the stick table
-/// to be ready.
+/// How long another node's request to take over its connections waits for the supervisor thread to
+/// be free. The same limit then applies to the wait for the stick table to be ready.
 const BUSY_TIMEOUT: Duration = Duration::from_millis(1_500);
-/// How long the receiving node waits for each batch of sessions. Before the first batch, the
-/// leaving node must put the other nodes on standby and let TCP handshakes complete.
+/// How long the receiving node waits for each batch of sessions. The first batch can be late: the
+/// leaving node first contacts the other nodes, and lets TCP handshakes complete.
 const SESSIONS_TIMEOUT: Duration = Duration::from_secs(12);
-/// How long the receiving node waits for keepalived to assign the address, once it has rebuilt the
-/// sockets. The leaving node's own timeouts are shorter.
+/// How long the receiving node waits for keepalived to assign the virtual IP, once it has rebuilt
+/// the sockets. The leaving node's own timeouts are shorter.
 const ADDRESS_TIMEOUT: Duration = Duration::from_secs(8);
-/// After an `Abort`, how long the receiving node still waits for the moving address. This applies
-/// only if the node has other movable addresses, and so cannot go on standby.
+/// After an `Abort`, how long the receiving node still waits for the moving virtual IP. This
+/// applies only if the node has other virtual IPs. It then cannot refuse a late address, because it
+/// would lose the others too.
 const LATE_ADDRESS: Duration = Duration::from_secs(3);
-/// The longest time for which this node stays on standby for another node's move.
+/// The longest time for which this node refuses the virtual IPs because of another node's
+/// evacuation.
 const ASIDE_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long an uninvolved node stays on standby after losing its link to the leaving node. This
-/// gives the receiving node time to get the address.
+/// How long an uninvolved node keeps refusing the virtual IPs after losing its link to the leaving
+/// node. This gives the receiving node time to get them.
 const ASIDE_AFTER_LOSS: Duration = Duration::from_secs(2);
-/// How long a new offer waits for this node's standby from a previous move to end.
+/// How long a request to take over connections waits while this node still refuses the virtual IPs
+/// because of an earlier evacuation.
 const STANDBY_END_TIMEOUT: Duration = Duration::from_millis(300);
 
-/// A move that another node has offered, and that the supervisor has yet to handle.
+/// Another node's request that this node takes over its connections. The supervisor has yet to
+/// handle it.
 #[derive(Debug)]
 pub(crate) struct OfferedMove {
     link: Link,
@@ -82,8 +86,8 @@ impl Shared {
             FromLeaving::StandAside if self.is_witness => link.send(&FromOther::Aside),
             _ if self.is_witness => link.send(&failed("it is a witness")),
             _ if self.addresses.is_empty() => link.send(&failed("it has no movable_addresses")),
-            // Wait briefly before refusing the offer, because this node may still be on standby for
-            // a move that has just failed.
+            // Wait briefly before rejecting the request. This node may still be refusing the
+            // virtual IPs because of a move that has just failed.
             FromLeaving::Offer(_) if !wait_until(STANDBY_END_TIMEOUT, || !self.standby.is_on()) => {
                 link.send(&failed("it is stopping, or stands aside for another move"))
             }
@@ -109,13 +113,13 @@ impl Shared {
             }
             FromLeaving::StandAside => self.stand_aside(link, ASIDE_AFTER_LOSS),
             FromLeaving::Abort(id) => {
-                // Block inbound packets. If the address still arrives here, the kernel must not
+                // Block inbound packets. If the virtual IP still arrives here, the kernel must not
                 // reply to its packets with resets.
                 let coming = self.coming().clone();
                 let block = self.block.hold(&coming)?;
-                // A node with other movable addresses cannot go on standby, because it would lose
-                // those too. An address that arrives late would stay here, so give the move more
-                // time to commit.
+                // A node with other virtual IPs cannot refuse the moving one, because keepalived
+                // would take away all of them. An address that arrives late would stay here, so
+                // give the move more time to succeed.
                 let has_others = self.held().iter().any(|it| !coming.contains(it));
                 wait_until(LATE_ADDRESS, || {
                     !has_others || self.decisions.is_decided(id)
@@ -138,8 +142,8 @@ impl Shared {
         self.coming.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Keeps this node on standby until the leaving node sends `Done`. If the link fails instead,
-    /// the standby lasts for another `after_loss`.
+    /// Makes keepalived keep the virtual IPs off this node until the leaving node sends `Done`. If
+    /// the link fails or times out instead, waits another `after_loss`.
     fn stand_aside(&self, mut link: Link, after_loss: Duration) -> io::Result<()> {
         let _hold = match self.standby.hold() {
             Ok(hold) => hold,
@@ -208,7 +212,7 @@ impl Evacuation {
             }
             link.send(&FromOther::Accepted)?;
         }
-        // Wait for the address without using the link. If the leaving node dies now, its
+        // Wait for the virtual IP without using the link. If the leaving node dies now, its
         // connections still continue here.
         wait_until(ADDRESS_TIMEOUT, || {
             has_arrived() || shared.decisions.is_decided(offer.id)

@@ -1,5 +1,5 @@
-//! Tests whether servers reply to connections from the movable addresses. `net::movable_source`
-//! uses the results to choose source addresses.
+//! Tests whether servers reply to connections from the virtual IPs (`movable_addresses`).
+//! `net::movable_source` uses the results to choose source addresses.
 //!
 //! A server sees each test connection (a *trial*). So a server is tested only if it gets health
 //! checks anyway, or if there is reason to doubt the route.
@@ -25,8 +25,8 @@ const PAUSE: Duration = Duration::from_secs(15);
 /// The maximum number of servers that are tested in one round.
 const AT_ONCE: usize = 32;
 
-/// Tests the routes from the movable addresses to the servers, and records when each server was
-/// last tested.
+/// Tests whether the servers reply to connections from the virtual IPs, and records when each
+/// server was last tested.
 #[derive(Debug, Default)]
 pub(super) struct Trials(HashMap<IpAddr, Instant>);
 
@@ -46,8 +46,8 @@ enum Answer {
     Connection,
 }
 
-/// Returns the servers on other machines to which clients of the `held` movable addresses can be
-/// sent.
+/// Returns the servers of all services that listen on one of the `held` virtual IPs. Servers on
+/// this machine are left out.
 fn servers(shared: &Shared, held: &[IpAddr]) -> BTreeMap<IpAddr, Server> {
     let (generation, mut servers) = (shared.proxy.in_force(), BTreeMap::new());
     let groups = generation.groups.iter();
@@ -79,8 +79,9 @@ fn servers(shared: &Shared, held: &[IpAddr]) -> BTreeMap<IpAddr, Server> {
     servers
 }
 
-/// Returns where the movable source address for connections to `server` lies, relative to the
-/// server. Returns `None` if no movable address can be used as the source.
+/// Chooses the virtual IP to use as the source address for `server`, and returns whether it is in
+/// the network that leads to the server, in another network, or in none. Returns `None` if no
+/// virtual IP can be used.
 fn place(shared: &Shared, server: &Server) -> Option<Place> {
     let chosen = shared.proxy.movable_sources().choose(
         shared.addresses.iter().copied(),
@@ -143,9 +144,10 @@ impl Trials {
     }
 }
 
-/// Tests whether `server` replies to the movable address `from` as well as it does to this node's
-/// fixed address. A refusal of both connects is a success, so the test also works for UDP servers.
-/// Returns `None` if the server replies to neither, or if a move interferes.
+/// Tests whether `server` replies to a connect from the virtual IP `from` at least as well as to
+/// one from this node's fixed address. If it refuses both, that is a success, so the test also
+/// works for UDP servers. Returns `None` if the server replies to neither, or if an evacuation
+/// interferes.
 fn trial(shared: &Shared, from: IpAddr, server: SocketAddr) -> Option<bool> {
     // Skip the test during a move, or if the address cannot be bound. A new IPv6 address cannot be
     // bound at first.
@@ -163,7 +165,7 @@ fn trial(shared: &Shared, from: IpAddr, server: SocketAddr) -> Option<bool> {
     if first >= usual || !is_undisturbed() {
         return (first >= usual && first != Answer::None).then_some(true);
     }
-    // Try the movable address once more, because the server may have come up between the first two
+    // Try the virtual IP once more, because the server may have come up between the first two
     // connects.
     Some(connect(Some(from), server) >= usual).filter(|_| is_undisturbed())
 }

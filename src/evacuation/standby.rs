@@ -1,5 +1,5 @@
-//! Writes the standby file that keepalived tracks. The file contains 1 while this node must not
-//! have the movable addresses, and otherwise 0.
+//! Writes the standby file that keepalived tracks. The file contains 1 while this node is *on
+//! standby*, which means that it must not have the virtual IPs. Otherwise it contains 0.
 
 use std::fs::{File, Permissions};
 use std::io::{self, Write};
@@ -13,8 +13,8 @@ use rustix::fs::inotify;
 
 use crate::util::state_file::{self, with_suffix};
 
-/// How long a node that starts after an evacuation stays on standby if it reaches no peer. After a
-/// boot, a switch port may forward nothing for up to 50 s (spanning tree).
+/// How long a node that restarts after an evacuation refuses the virtual IPs if it reaches no peer.
+/// After a boot, a switch port may forward nothing for up to 50 s (spanning tree).
 const RETURN_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long `Standby::check` waits for keepalived to read the standby file.
 const READ_TIMEOUT: Timespec = Timespec {
@@ -26,26 +26,27 @@ const READ_TIMEOUT: Timespec = Timespec {
 pub struct Standby {
     path: PathBuf,
     is_used: bool,
-    /// The number of current reasons to be on standby. The node is on standby while this is above
-    /// 0.
+    /// The number of current reasons why this node must not have the virtual IPs. The file for
+    /// keepalived contains 1 while this is above 0.
     holds: Mutex<usize>,
-    /// The path of an empty marker file. The file exists from an evacuation until this node has
-    /// restarted and reached a peer, or has a movable address again.
+    /// The path of an empty marker file that is created when this node has evacuated. It is removed
+    /// when the node has a virtual IP again, or when the wait for a peer after a restart ends.
     has_left: PathBuf,
-    /// The deadline of the standby after a restart. Set if the `has_left` file existed at the start
-    /// and no peer has been reached yet. Without this standby, keepalived would take the address
-    /// from a peer that it cannot reach yet.
+    /// Set while this node refuses the virtual IPs because it has restarted after an evacuation and
+    /// has not reached a peer yet. The value is the deadline of that wait. Without the wait,
+    /// keepalived would take the addresses although an unreachable peer still uses them.
     returns_until: Mutex<Option<Instant>>,
 }
 
-/// A guard that keeps this node on standby, so that keepalived gives it no movable address, at
-/// least until the guard is dropped.
+/// A guard that makes keepalived keep the virtual IPs off this node, at least until the guard is
+/// dropped.
 #[derive(Debug)]
 pub struct Hold<'a>(&'a Standby);
 
 impl Standby {
-    /// Writes the initial content of the standby file. A file left by an earlier process is reset
-    /// even if `is_used` is false. `is_permanent` keeps the node on standby permanently.
+    /// Writes the initial content of the standby file, which tells keepalived whether this node may
+    /// have the virtual IPs. A file left by an earlier process is reset even if `is_used` is false.
+    /// With `is_permanent`, the node never gets the addresses.
     pub fn start(
         [pid_path, table_path]: [&Path; 2],
         is_used: bool,
@@ -88,7 +89,7 @@ impl Standby {
         Ok(Hold(self))
     }
 
-    /// Puts this node on standby until the next start of tcpffee.
+    /// Makes keepalived keep the virtual IPs off this node until the next start of tcpffee.
     pub fn stay(&self) {
         let mut holds = self.holds();
         *holds += 1;
@@ -160,8 +161,8 @@ impl Standby {
     }
 }
 
-/// After an evacuation and a restart, these methods keep the node on standby until it reaches a
-/// peer.
+/// After an evacuation and a restart, these methods keep the virtual IPs off this node until it
+/// reaches a peer.
 impl Standby {
     pub fn note_leaving(&self) {
         if let Err(error) = state_file::replace(&self.has_left, &[]) {

@@ -1,5 +1,5 @@
 //! Monitoring between evacuations. A thread looks for obstacles to a future move, and the
-//! supervisor reacts when movable addresses arrive or leave.
+//! supervisor reacts when virtual IPs arrive or leave.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -15,20 +15,19 @@ use crate::proxy::Proxy;
 
 /// The pause between two rounds of the thread that looks for obstacles to a move.
 const INTERVAL: Duration = Duration::from_secs(5);
-/// How long sessions are kept after their address has left this node without an evacuation. If the
-/// address returns in that time, idle connections continue.
+/// The minimum time for which sessions are kept after their virtual IP has left this node without
+/// an evacuation. If the address returns in that time, idle connections continue.
 const RETURNS_WITHIN: Duration = Duration::from_secs(5);
 
 pub(super) struct Watch {
     /// Sending a message makes the monitoring thread begin a round at once. Dropping the sender
     /// ends the thread.
     wake: Sender<()>,
-    /// Receives, after each round of the monitoring thread, the movable addresses that other nodes
-    /// have.
+    /// Receives, after each round of the monitoring thread, the virtual IPs that other nodes have.
     elsewhere: Receiver<Vec<IpAddr>>,
     held: Vec<IpAddr>,
-    /// The movable addresses that this node has lost but may still have sessions on, each with the
-    /// time of the loss.
+    /// The virtual IPs that have left this node, each with the time when it left. Sessions on them
+    /// may still exist here.
     lost_at: BTreeMap<IpAddr, Instant>,
 }
 
@@ -40,8 +39,8 @@ impl Watch {
         if let Err(error) = thread.spawn(move || watch_for_obstacles(&weak, &woken, &found)) {
             log::error!("cannot watch whether connections could move: {error}");
         }
-        // Treat all addresses as just lost, because the old process of an upgrade may have lost any
-        // of them.
+        // Treat all virtual IPs as just lost. After an upgrade, this process may have inherited
+        // sessions on an address that the old process had lost.
         let lost_at = shared
             .addresses
             .iter()
@@ -63,12 +62,13 @@ fn watch_for_obstacles(shared: &Weak<Shared>, woken: &Receiver<()>, found: &Send
         let forecast = shared.forecast(0, true);
         let answers = || forecast.others.iter().map(|(_, answer)| answer.as_ref());
         if answers().any(|it| it.is_err_and(|it| it.kind() == ErrorKind::ConnectionRefused)) {
-            // A refused connect proves that the network works, so the standby after a restart can
-            // end.
+            // A refused connect proves that the network works. So a node that has restarted after
+            // an evacuation may stop waiting for a peer, and take the virtual IPs.
             shared.standby.end_return();
         }
         let _ = found.try_send(answers().flatten().flat_map(|it| it.held.clone()).collect());
-        // Discard this round's findings if the addresses have changed or a move is in progress.
+        // Discard this round's findings if this node's virtual IPs have changed meanwhile, or a
+        // move is in progress.
         if woken.is_empty() && !shared.block.is_on() {
             let findings = forecast
                 .faults()
@@ -97,8 +97,8 @@ impl Evacuation {
         self.watch.is_some()
     }
 
-    /// Reacts to movable addresses that have arrived or left. Resets the connections of an address
-    /// that has gone to another node without an evacuation.
+    /// Reacts to virtual IPs that have arrived or left. Resets the connections of an address that
+    /// has gone to another node without an evacuation.
     pub fn follow_addresses(&mut self, proxy: &Proxy) {
         let (shared, Some(watch)) = (&self.shared, &mut self.watch) else {
             return;
@@ -139,9 +139,9 @@ impl Evacuation {
         }
     }
 
-    /// Returns the host of a node that can serve clients better than this node, if an evacuation to
-    /// it has not been tried yet. This node keeps reporting ready until
-    /// [`Evacuation::mark_better_node_tried`] is called.
+    /// Returns the host of a node that reaches more servers than this node, if an evacuation to it
+    /// has not been tried yet. `/api/v1/ready` keeps reporting ready until
+    /// [`Evacuation::mark_better_node_tried`] is called or a timeout passes.
     pub fn better_node(&self) -> Option<String> {
         let state = self.shared.notices.state();
         state

@@ -14,8 +14,8 @@ use crate::stick_table::tests::fixtures::{OTHER_PORT, PORT, key};
 use crate::stick_table::{Client, Permit, RouteRequest, Standing, Ticket};
 use crate::util::clock::Millis;
 
-/// How often a connection may look up its group again because its stick changed during the connect.
-/// The real proxy has the same limit.
+/// How many times a connection may look up its group again because its stick changed during the
+/// connect. The real proxy has the same limit.
 const MAX_REROUTES: u8 = 4;
 /// How long a simulated connection waits for the result of its stick table lookup before it is
 /// refused.
@@ -267,7 +267,7 @@ impl World {
         }
     }
 
-    /// Models one step of relaying. Records the flow of every open connection whose stick is
+    /// Models one step of relaying. Records that data flows on every open connection whose stick is
     /// confirmed valid, and ends every connection whose stick was lost or moved.
     pub(super) fn relay(&mut self) {
         let mut flows = BTreeMap::new();
@@ -347,8 +347,8 @@ impl World {
         self.hosts[number].connections.insert(token, waiting);
     }
 
-    /// Records that a connection was refused, and releases any stick that the connection still
-    /// kept.
+    /// Records that a connection was refused, and releases the stick from its earlier lookup, if
+    /// any.
     fn refused(&mut self, number: usize, token: u64) {
         let now = self.clock(number);
         self.history.refused += 1;
@@ -363,12 +363,14 @@ impl World {
         let mut takes = self.rng.gap(20);
         let host = &mut self.hosts[number];
         match host.kept.remove(&token) {
-            // Release the previous assignment only now that the new one has arrived. With no
-            // connection left in between, the node would have dropped the new stick.
+            // Release the stick from the previous lookup only now that the new result has arrived.
+            // Otherwise the client would have had no connection in between, and the node would have
+            // dropped a new stick.
             Some(before) => host.node.abandoned(before.stick, now),
             None if self.rng.percent(self.odds.queues_percent) => {
-                // Let the connection wait for a slot, often until about the time when its stick
-                // expires. A new client also returns soon after that.
+                // Make the connection wait as if its group were at `max_connections`, often until
+                // about the time when its stick expires. If the client is new, it connects again
+                // soon after that.
                 let (least, most) = *self.rng.pick(&[
                     (10, 2 * EXPIRATION_MS),
                     (EXPIRATION_MS, EXPIRATION_MS * 4 / 3),
@@ -491,8 +493,9 @@ impl World {
         host.node.connect_failed(&ask, answer, &attempt.tried)
     }
 
-    /// Ends a connection's wait for a slot. The connection gets a slot in its own group, or by
-    /// chance tries another group.
+    /// Ends the wait of a connection whose group was at `max_connections`. The connection continues
+    /// with that group, by chance tries another group, or is looked up again if its stick has
+    /// changed.
     fn leave_queue(&mut self, number: usize, token: u64, mut attempt: Attempt, answer: Assignment) {
         let now = self.clock(number);
         let node = Arc::clone(&self.hosts[number].node);
@@ -516,7 +519,8 @@ impl World {
             self.hosts[number].connections.insert(token, connecting);
             self.next_step(number, token);
         } else {
-            // The stick has changed during the wait. Keep the slot, and look the client up again.
+            // The stick has changed during the wait. Look the client up again, but keep its place
+            // within the group's `max_connections`.
             self.hosts[number].kept.insert(token, answer);
             self.route(number, token, attempt);
         }

@@ -8,11 +8,11 @@ use super::world::{LEASE_LIMIT_MS, World};
 use crate::stick_table::tests::fixtures::key;
 use crate::util::clock::LONGEST_STEP;
 
-/// How much of a process pause still advances the process's clock of running time. The clock leaves
-/// out the rest of the pause.
+/// How much of a process pause still advances the process's clock. The clock leaves out the rest of
+/// the pause.
 const COUNTED_OF_PAUSE_MS: u64 = LONGEST_STEP.as_millis() as u64;
-/// No node is paused until the leader has been in office for this time. This keeps the nodes from
-/// being without a leader for as long as `no_quorum_after`.
+/// No node is paused until the leader has led for this time. Otherwise pauses in quick succession
+/// could leave the nodes without a leader for `no_quorum_after`.
 const LEADS_AT_LEAST_MS: u64 = 4_000;
 
 impl World {
@@ -76,7 +76,8 @@ impl World {
         }
     }
 
-    /// Makes the server of the known client `number` refuse new connections from now on.
+    /// Makes a server refuse new connections from now on: the server to which the client with the
+    /// key `number` sticks.
     pub fn lose_server_of(&mut self, number: u32) {
         let seen = self.hosts[0]
             .replica

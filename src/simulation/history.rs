@@ -47,7 +47,7 @@ pub struct History {
     /// The first violation that was recorded directly, rather than found later by comparing a
     /// client's connections.
     failure: Option<Violation>,
-    /// Faults, reloads and orders with their times, for printing when a test fails.
+    /// Faults, reloads and operators' commands with their times, for printing when a test fails.
     events: Vec<(u64, String)>,
     /// The number of connections that a node served while it had no leader.
     pub visits_alone: usize,
@@ -115,8 +115,9 @@ impl History {
         self.losses.push((node, from, to));
     }
 
-    /// Records that one client's bytes flow through two (node, server) pairs at once. Different
-    /// servers are always a violation.
+    /// Records that a client's bytes flow on a connection in this step. `flows` has the (node,
+    /// server) of the client's first such connection, and of this one. Two different servers are a
+    /// violation.
     pub fn flowed(&mut self, key: u32, flows: [(usize, Server); 2], at: u64) {
         self.flowing_steps += 1;
         if flows[0].1 != flows[1].1 {
@@ -156,8 +157,9 @@ impl History {
         found
     }
 
-    /// Returns the time until which the stick of `visit` is certainly valid. Even if the node's
-    /// reports were lost, the stick had half of `expiration` left when the node used it.
+    /// Returns the time until which the stick of `visit` is certainly valid. A node uses a stick
+    /// only while it has half of `expiration` left, so that much is certain even if the node's
+    /// activity reports were lost.
     fn valid_until(&self, visit: &Visit) -> u64 {
         let ended = match visit.ended {
             Some(ended) => ended,

@@ -52,8 +52,8 @@ pub struct TestRuntime {
 }
 
 impl TestRuntime {
-    /// Sets the node's clocks to the time `now`. The clock of running time leaves out `paused`, the
-    /// total ms for which the process was paused.
+    /// Sets the node's two clocks to the time `now`. The clock for timeouts leaves out `paused`,
+    /// the total ms for which the process was paused.
     pub fn set_time(&self, now: u64, paused: u64) {
         self.boot_time.store(now, Ordering::Relaxed);
         self.running_time.store(now - paused, Ordering::Relaxed);
@@ -206,14 +206,14 @@ pub struct Host {
     pub slow_until: u64,
     /// The start and end time of the pause, if the process is paused.
     pub paused: Option<(u64, u64)>,
-    /// The total ms of process pauses that the node's clock of running time has left out.
+    /// The total ms of process pauses that the node's clock has left out.
     pub paused_ms: u64,
     /// The keys of the clients that have connected while the process is paused. They are accepted
     /// when the pause ends.
     pub accept_queue: Vec<u32>,
     /// The node's client connections, by token.
     pub connections: BTreeMap<u64, Connection>,
-    /// The tokens of the connections that wait for a slot in their assigned group.
+    /// The tokens of the connections that wait because their group is at `max_connections`.
     pub queued: BTreeSet<u64>,
     /// Outdated group assignments, by connection token. A connection keeps its old assignment until
     /// its new lookup has finished.

@@ -1,5 +1,6 @@
-//! Simulates whole clusters in one thread. The tests check that no client is sent to two servers
-//! and that operators' orders stay in effect, despite faults of nodes, leaders, files and disks.
+//! Simulates whole clusters in one thread. The tests check that no client is sent to two servers,
+//! and that operators' drain and disable orders stay in effect, despite faults of nodes, leaders,
+//! files and disks.
 //!
 //! Each node runs the real code for the stick table, the phases, the synchronizer, the group
 //! manager and their files. The Raft log, the proxy, the servers and the disks are models. One seed
@@ -13,17 +14,17 @@ mod history; // records which group each client got, and checks the record
 mod host; // one simulated node
 pub(crate) mod mutation; // switches that plant bugs in the real code on purpose
 pub(crate) mod odds; // the parameters of each kind of simulated cluster
-mod operator; // simulated reloads and orders, and the check of their effect
+mod operator; // simulated reloads and drain or disable orders, and checks of their effect
 pub(crate) mod world; // the simulated cluster: Raft log, leader and time
 
 // The following modules contain the tests.
-mod orders; // orders stay in effect while configuration files change
+mod orders; // drain and disable orders survive changes of the configuration files
 mod outages; // random runs in which nodes serve without a leader
 mod pair; // scripted scenarios with two nodes
 mod planted; // the simulation detects each planted bug
 mod races; // a connect completes just as its node loses or regains the cluster
 mod storms; // random faults while a majority of the nodes keeps working
-mod unanswered; // clients whose servers do not accept the connection
+mod unanswered; // UDP clients whose servers do not reply
 
 use std::ops::Range;
 

@@ -7,15 +7,15 @@ use std::cell::Cell;
 pub enum Mutation {
     /// The node routes clients by its replica of the stick table even without a lease.
     HitsWithoutLease,
-    /// The node routes clients by provisional sticks, which the creating node may still move to
-    /// another group.
+    /// The node routes clients by another node's new stick before any connection has succeeded with
+    /// it. The other node may still move such a stick to another group.
     HitsProvisional,
-    /// The node routes a client by a stick that the node is moving to another group.
+    /// The node routes a client by its old stick while moving that stick to another group.
     HitsWhileMoving,
     /// The node starts relaying without checking the stick again after the connect.
     BeginsUnchecked,
-    /// The node assumes that a stick never expires if open connections kept it alive at the time of
-    /// the lookup.
+    /// A lookup has shown that open connections keep a stick from expiring. The node keeps relying
+    /// on that, although those connections may have ended since.
     TrustsOldHolds,
     /// The node assigns groups to new clients without going through the Raft log.
     SkipsTheLog,
@@ -38,8 +38,8 @@ pub enum Mutation {
     /// After a restart with a saved fallback table, the node serves clients before the other nodes
     /// have submitted the sticks that they made without a leader.
     ServesBeforeClaims,
-    /// The node chooses groups by a hash of their numbers in its own file, instead of their stick
-    /// ids.
+    /// Without a leader, the node chooses a client's group by hashing the group numbers in its own
+    /// file, instead of the ids that all nodes share.
     HashesNumbers,
     /// The node never retries a failed file write, and discards its fallback stick table if the
     /// `absence` file is missing.

@@ -39,8 +39,8 @@ pub struct Odds {
     /// The percentage of clients that disconnect before the proxy has connected to their server.
     pub leaves_percent: u64,
     pub lost_answer_percent: u64,
-    /// The percentage of connections that must wait for a slot in their group. Some wait for longer
-    /// than `expiration`.
+    /// The percentage of connections that must wait because their group is at `max_connections`.
+    /// Some wait for longer than `expiration`.
     pub queues_percent: u64,
     /// The percentage of clients that use UDP. Most of these clients get no reply from their
     /// server.

@@ -25,10 +25,11 @@ pub struct Operator {
 #[derive(Clone, Copy, Debug, Default)]
 struct Order {
     lasting: Option<Status>,
-    /// Whether the last order was given without `--keep`, and so may currently override the
-    /// `lasting` order.
+    /// Whether the last drain or disable order was given without `--keep`. It may then still
+    /// override the `--keep` order in `lasting`.
     has_temporary_order: bool,
-    /// The node on which the order was given. `None` once the Raft log has the order.
+    /// The node on which the drain, disable or enable order was given. `None` once the Raft log has
+    /// the order.
     unsent_on: Option<usize>,
     logged_at: u64,
 }
@@ -63,7 +64,8 @@ impl Operator {
 }
 
 impl World {
-    /// Performs the operator's random actions for one simulation step: edits, reloads and orders.
+    /// Performs the operator's random actions for one simulation step: edits, reloads, and drain,
+    /// disable or enable orders.
     pub(super) fn operate(&mut self) {
         self.edit_files();
         if self.rng.chance_ppm(self.odds.discover) {
@@ -101,7 +103,7 @@ impl World {
         let server = *self.rng.pick(&Server::IN_FILES);
         let can_spare = self.operator.can_spare(server);
         // Rename or remove a group only after its previous change has reached all nodes. Otherwise
-        // the group's order might not follow the new name.
+        // a drain or disable order for the group might not follow the new name.
         let wanted = *self.operator.file.group(server);
         let has_it = |host: usize| {
             let mut file = self.hosts[host].machine.file;
@@ -146,8 +148,8 @@ impl World {
             .get(&server)
             .copied()
             .unwrap_or_default();
-        // Give a new order only after all nodes have the server's previous order, so that the
-        // sequence of the orders is certain.
+        // Give a drain, disable or enable order only after all nodes have the previous one for this
+        // server, so that it is certain which is the latest.
         let is_settled = last.unsent_on.is_none() && self.now > last.logged_at + FOLLOWED_WITHIN_MS;
         let machine = &self.hosts[host].machine;
         if !self.is_up(host) || machine.is_witness || machine.disk.is_full() || !is_settled {
@@ -158,8 +160,8 @@ impl World {
             1 | 2 if self.operator.can_spare(server) => Status::Disabled,
             _ => Status::Up,
         };
-        // Always use `--keep` on a node that is behind. An order without `--keep` carries the
-        // node's copy of the lasting order, which may be outdated.
+        // Always use `--keep` on a node that is behind. An order without `--keep` also sends the
+        // node's copy of the group's `--keep` order, which may be outdated.
         let keep = !self.is_current(host) || self.rng.percent(70);
         let result = self.order(host, server, status, keep);
         if let Err(error) = result
@@ -216,8 +218,8 @@ impl World {
         }
     }
 
-    /// Records a violation if a node has just connected to a server that a lasting order disables,
-    /// although the node should have that order by now.
+    /// Records a violation if a node has just connected to a server that was disabled with
+    /// `--keep`, although the node should know that by now.
     pub(super) fn check_use(&mut self, host: usize, server: Server) {
         let order = self
             .operator
@@ -258,9 +260,9 @@ impl World {
         }
     }
 
-    /// Restores all groups to the configuration and reloads every node. Then checks that all nodes
-    /// have the same stick ids, and exactly the operator's lasting orders. Call this after
-    /// [`World::calm`].
+    /// Restores all groups to the configuration and reloads every node. Then checks that each group
+    /// has the same id on all nodes, and exactly the `--keep` order that the operator has given.
+    /// Call this after [`World::calm`].
     pub fn check_groups(&mut self) {
         self.operator
             .file

@@ -99,7 +99,7 @@ fn a_reload_of_a_node_that_is_cut_off_ends_no_newer_order() {
 fn the_order_of_a_removed_group_waits_for_it_until_any_node_ends_it() {
     for is_enabled in [false, true] {
         let mut world = started(2);
-        // Remove the group from node 1 first, so that node 1 never saves the order that follows.
+        // Remove the group from node 1 first, so that node 1 never saves the drain order below.
         reload(&mut world, &[1], without_x());
         order(&mut world, 0, X, Draining, true);
         reload(&mut world, &[0], without_x());

@@ -1,6 +1,6 @@
 //! Random tests of nodes that serve without a leader. Machines fail, power is cut, the network is
-//! partitioned and disks fill up, in a random sequence. A client may change its server only because
-//! of an order or a configuration change.
+//! partitioned and disks fill up, in a random sequence. A client may change its server only if an
+//! operator has disabled or removed that server.
 
 use tcpffee_test_support::rng::Rng;
 
@@ -95,8 +95,8 @@ fn cut_power(world: &mut World) {
         }
         world.run(ALONE_MS + 1_000);
     }
-    // If another node than the active one restarts first, let the sticks expire beforehand. That
-    // node cannot honour sticks that are stored only on a machine without power.
+    // If the first node to restart is not the one that had the clients, let the sticks expire
+    // beforehand. It cannot honour sticks that are stored only on a machine without power.
     let off_ms = if first == active {
         300
     } else {
@@ -227,7 +227,7 @@ fn no_node_waits_for_the_claims_of_one_that_is_dead_or_cannot_follow_the_log() {
         let mut world = World::new(0, 3, 0, CALM);
         world.run(1_000);
         world.hosts[2].slow_until = u64::MAX;
-        // appends a log entry, so that the slow node falls behind
+        // Append a log entry, so that the slow node falls behind.
         world.change_version(world.version);
         while world.hosts[0].replica.roles().claiming.is_empty() {
             assert!(world.now < 1_020_000, "it never announces claims");

@@ -51,8 +51,8 @@ fn ask(
     }
 }
 
-/// Reports a successful connect to `NODE`. Returns the node's phase, or `None` if the node rejects
-/// the connection.
+/// Reports to `NODE` that its connect to the client's server has succeeded. Returns the node's
+/// phase, or `None` if the node rejects the connection.
 fn establish(world: &World, answer: Assignment) -> Option<Phase> {
     let (host, now) = (&world.hosts[NODE], Millis(world.now));
     let result = host
@@ -99,8 +99,8 @@ fn a_client_whose_connect_fails_while_it_is_claimed_keeps_its_second_server() {
         let Some(second) = ask(&world, |node, it| {
             node.connect_failed(it, first, &[first.group])
         }) else {
-            // The Raft log has already decided on the client's stick, so later timings have no
-            // race.
+            // After this delay, the Raft log has already decided on the client's stick. Longer
+            // delays cannot hit the race either.
             break;
         };
         phases.push(establish(&world, second).unwrap());

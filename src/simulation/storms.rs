@@ -42,8 +42,8 @@ pub const SWITCHES: Odds = Odds {
     ..STORMY
 };
 
-/// Parameters with configuration edits that reach the nodes at different times, with operators'
-/// orders, and with changing `discover` results.
+/// Parameters with configuration edits that reach the nodes at different times, with drain, disable
+/// and enable orders, and with changing `discover` results.
 pub const CHANGES: Odds = Odds {
     edit: 1_500,
     order: 3_000,
@@ -182,7 +182,8 @@ fn a_client_s_return_is_reported_once_per_node_and_not_at_all_without_a_leader()
     let mut world = World::new(0, 3, 1, CALM);
     world.run(1_000);
     assert!(world.visit(0, CLIENT).is_some());
-    // Stay away long enough for the client's next connection to be reported as a return.
+    // Wait long enough that the node reports the client's next connection as a return
+    // (`Op::Returned`).
     world.run(1_200);
     world.lose_leader();
     let returns = |world: &mut World, node| {
@@ -232,8 +233,8 @@ fn a_node_soon_keeps_nothing_but_the_entry_of_a_new_client() {
         kept += world.hosts[0].node.stats().records;
         world.run(1_000);
     }
-    // Allow a few remaining records: a connection that happens to be open at a tick needs a second
-    // report, so its record lasts longer.
+    // Allow a few remaining per-client records. A connection that is open during the node's
+    // periodic work must be reported a second time, so its record lasts longer.
     assert!(kept <= 7, "{kept} of 20");
 }
 

@@ -57,8 +57,8 @@ fn a_sender_s_entry_outlasts_its_session_by_an_expiration_on_all_nodes() {
 fn the_first_answer_is_reported_at_once_and_is_one_visit() {
     let mut world = started(0);
     for (client, pause_ms) in [(SENDER, 300), (CLIENT, EXPIRATION_MS * 2 / 3)] {
-        // After the longer of the two pauses, too little of `expiration` is left for a local
-        // lookup, so the node goes through the Raft log.
+        // After the longer pause, the stick has less than half of `expiration` left. The node may
+        // then not use its own copy, and asks the Raft log.
         world.send(0, client, 0, false);
         world.run(pause_ms);
         assert!(is_unanswered(&world, client));

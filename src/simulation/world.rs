@@ -220,8 +220,8 @@ impl World {
         (counts.evictions, counts.reassignments)
     }
 
-    /// Returns, as text, the log's operations about the client `key` and about nodes and orders, up
-    /// to the time `until`. This helps to explain a violation.
+    /// Returns, as text, the log's operations up to the time `until` that concern the client `key`,
+    /// the nodes' registrations, or drain and disable orders. This helps to explain a violation.
     pub fn log_of(&self, key: u32, until: u64) -> String {
         let client = format!("{:?},", ip(key));
         let mut lines = String::new();

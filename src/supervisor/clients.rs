@@ -147,9 +147,12 @@ impl Supervisor {
         .to_key())
     }
 
-    /// Checks a `key` that has no stick yet, and fails if its IP address has sticks under other
-    /// keys. The operator probably meant one of those keys. A new key would also take over the
-    /// ports that are routed by the address's latest key.
+    /// Checks a `key` that has no stick yet. Fails if the key's IP address has sticks under other
+    /// keys, because the operator probably meant one of those. A new stick would also redirect the
+    /// ports that use the latest stick of an address.
+    ///
+    /// A key with a first-message part is accepted if its service has no such ports
+    /// (`first_message_ports` is unset).
     fn check_other_keys(&self, group: &Group, key: &Key) -> Result<(), String> {
         let service = &group.settings.service;
         let parts = key.as_ref().parts();

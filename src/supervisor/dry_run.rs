@@ -112,8 +112,8 @@ impl Supervisor {
         }
     }
 
-    /// Builds the configuration generation that a reload would produce. Its groups get copies of
-    /// their current health status, and share no state with the running groups.
+    /// Builds the settings and groups that a reload would produce. The groups get copies of their
+    /// current health status, and share no state with the running groups.
     fn trial_generation(
         &self,
         old: &Generation,
@@ -215,8 +215,9 @@ fn serves_any(group: &Group) -> bool {
     group.targets.firsts().any(|(port, _)| group.serves(port))
 }
 
-/// Returns a warning if a reload changes the active groups or their weights in a service with
-/// `balance = "hash"` and no sticks. Such clients would change servers too, but cannot be counted.
+/// Returns a warning if a reload changes the Up groups or their weights in a service with
+/// `balance = "hash"` and `sticky = false`. Some of its clients would change servers, but without
+/// sticks they cannot be counted.
 fn changing_hash(service: &ServiceSettings, old: &Generation, new: &Generation) -> Option<String> {
     let shares = |generation: &Generation| {
         let up = generation

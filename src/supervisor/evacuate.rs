@@ -49,8 +49,8 @@ impl Supervisor {
             .for_each(|line| reply.progress(line));
     }
 
-    /// Reacts to movable addresses that have arrived or left, and evacuates if another node reaches
-    /// more servers than this node.
+    /// Reacts to virtual IPs that have arrived or left, and evacuates if another node reaches more
+    /// servers than this node.
     pub(super) fn follow_addresses(&mut self) {
         self.evacuation.follow_addresses(&self.proxy);
         if let Some(host) = self.evacuation.better_node() {
@@ -62,8 +62,8 @@ impl Supervisor {
     }
 
     /// Moves this node's connections to another node, and logs the result. If the other node is not
-    /// ready yet, first waits for it as long as `may_wait` returns `true`. `is_last` means that
-    /// this process is stopping.
+    /// ready yet, first waits for it for a limited time, or until `may_wait` returns `false`.
+    /// `is_last` means that this process is stopping.
     fn leave(
         &mut self,
         to: Option<&str>,

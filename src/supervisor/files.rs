@@ -16,7 +16,7 @@ use crate::groups::saved_groups;
 use crate::util::counted;
 use crate::util::state_file::{self, lock_file_path, new_path};
 
-/// The error that two of tcpffee's paths refer to the same file.
+/// An error: two of tcpffee's paths refer to the same file.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "{one} and {other} are the same file, {}: give one of them another path",
@@ -86,8 +86,8 @@ pub fn check_distinct(environment: &Environment, config_path: &Path) -> Result<(
     Ok(())
 }
 
-/// The error that tcpffee runs as root, but its state directory belongs to another user, such as
-/// the service's user. That user could not read the files that root creates.
+/// An error: tcpffee runs as root, but its state directory belongs to another user, such as the
+/// service's user. That user could not read the files that root creates.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "{} belongs to another user (id {owner}), who could not read files that this process creates as \
@@ -131,7 +131,7 @@ pub fn check_owner(environment: &Environment) -> Result<(), ForeignState> {
     Ok(())
 }
 
-/// The error that this user cannot write some of the files that tcpffee needs.
+/// An error: this user cannot write some of the files that tcpffee needs.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "{} that tcpffee must write cannot be written by this user (id {}); `--state DIR` keeps all of them \

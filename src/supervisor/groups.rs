@@ -1,5 +1,5 @@
 //! Applies every change to the running groups: reloads, `discover` results, drain and disable
-//! orders, and new stick ids from the cluster. Each change is also saved to disk and passed to the
+//! orders, and new group ids from the cluster. Each change is also saved to disk and passed to the
 //! cluster.
 //!
 //! The proxy and the health checks are reached through the [`Process`] trait, so simulated clusters
@@ -23,7 +23,7 @@ use crate::stick_table::replicated::ops::Discovered;
 use crate::stick_table::route::StickTable;
 use crate::util::clock::Millis;
 
-/// The reason why the process switches to a new configuration generation.
+/// The reason why the process replaces its current settings and groups (its `Generation`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Cause {
     /// The configuration file has changed. Drain, disable and enable orders end, unless they were
@@ -31,7 +31,7 @@ pub(crate) enum Cause {
     Reload,
     /// The file is unchanged, but `discover` has added, changed or removed groups.
     Discovery,
-    /// The groups are unchanged, but take other stick ids from the cluster.
+    /// Only the ids by which sticks refer to the groups change, to match the rest of the cluster.
     StickIds,
 }
 
@@ -39,8 +39,8 @@ pub(crate) enum Cause {
 /// own implementation.
 pub(crate) trait Process {
     fn in_force(&self) -> Arc<Generation>;
-    /// Switches the process to a new configuration generation. This can fail only for
-    /// [`Cause::Reload`], and then changes nothing.
+    /// Switches the process to new settings and groups. This can fail only for [`Cause::Reload`],
+    /// and then changes nothing.
     fn publish(
         &mut self,
         cause: Cause,
@@ -71,8 +71,8 @@ pub(crate) struct GroupManager {
 
 impl GroupManager {
     /// Creates the manager at the start of the process, and saves the initial `groups`. In a
-    /// cluster, queues the orders that the previous process could not send to the Raft log.
-    /// `generation` must already contain `groups`.
+    /// cluster, queues the drain, disable and enable orders that the previous process could not
+    /// send to the Raft log. `generation` must already contain `groups`.
     pub fn start(
         (saved, groups): (SavedGroups, GroupUpdate),
         discovery: Discovery,
@@ -98,8 +98,9 @@ impl GroupManager {
                 link.confirm_ids();
             }
             let mut unsent = BTreeMap::from_iter(manager.saved.unsent());
-            // Take each unsent order from the running group if there is one. After an upgrade, the
-            // group also has the orders given without `--keep`, which are not on disk.
+            // Take each unsent drain or disable order from the running group, if that group exists.
+            // After an upgrade, the group also has the orders given without `--keep`, which are not
+            // on disk.
             for (group, identity) in generation.identified_groups() {
                 if unsent.remove(&identity).is_some() {
                     orders.give(OwnOrder::of(group, identity), false);
@@ -151,9 +152,9 @@ impl GroupManager {
         self.saved.retry();
     }
 
-    /// Applies a reloaded configuration; `new` is `None` if the file is unchanged. In a cluster,
-    /// orders given without `--keep` end on all nodes. The orders of groups that this reload
-    /// removes are kept, because other nodes may still have those groups.
+    /// Applies a reloaded configuration; `new` is `None` if the file is unchanged. Drain and
+    /// disable orders given without `--keep` end, in a cluster on all nodes. A cluster keeps the
+    /// orders of groups that this reload removes, because other nodes may still have those groups.
     pub fn reload(
         &mut self,
         process: &mut dyn Process,
@@ -162,8 +163,8 @@ impl GroupManager {
         let link = self.cluster.clone();
         let mut orders = link.as_ref().map(|it| it.orders());
         let old = process.in_force();
-        // Save the current orders first, because the new generation takes its lasting orders from
-        // the saved groups.
+        // Save the current `--keep` orders first, because the rebuilt groups take theirs from the
+        // saved copy.
         self.save_orders_of(&old, orders.as_deref_mut());
         let groups = if let Some(new) = new {
             let mut discovery = self.discovery.clone();
@@ -201,8 +202,8 @@ impl GroupManager {
             if let Ok(groups) =
                 self.publish(process, Cause::Discovery, discovery.expand(&before.config))
             {
-                // End the temporary orders of removed groups, so that a new server at the same
-                // address does not inherit them.
+                // End the removed groups' drain and disable orders, except those given with
+                // `--keep`. A new server at the same address must not inherit them.
                 if let Some((link, orders)) = link.as_ref().zip(orders.as_mut()) {
                     let removed = &groups.identities().removed;
                     orders.end_plain(&link.log(), |group| removed.contains(&group));
@@ -226,8 +227,9 @@ impl GroupManager {
         has_changed
     }
 
-    /// Handles a wake-up from [`GroupLink::due`]. Saves the orders that came from the cluster, and
-    /// gives the groups the Raft log's stick ids if the sync thread has requested that.
+    /// Handles a wake-up from [`GroupLink::due`]. Saves the drain and disable orders that came from
+    /// the cluster. If the sync thread has requested it, also gives the groups their ids from the
+    /// Raft log.
     pub fn follow_cluster(&mut self, process: &mut dyn Process) {
         let Some(link) = self.cluster.clone() else {
             return;
@@ -299,7 +301,7 @@ impl GroupManager {
     }
 
     /// Keeps a group at `status` until `tcpffee enable`, because a check with `rise = "manual"` has
-    /// failed. This hold is saved and sent to the other nodes like an order with `--keep`.
+    /// failed. This is saved and sent to the other nodes like a `drain --keep` or `disable --keep`.
     pub fn hold(&mut self, process: &dyn Process, id: GroupId, status: Status) {
         let (link, generation) = (self.cluster.clone(), process.in_force());
         let mut orders = link.as_ref().map(|it| it.orders());
@@ -323,8 +325,8 @@ impl GroupManager {
         self.send_order(&generation, group, orders.as_deref_mut(), false);
     }
 
-    /// Queues the group's current order for the Raft log, and saves it as unsent. Does nothing on a
-    /// standalone node, where `orders` is `None`.
+    /// Queues the group's current drain, disable or enable order for the Raft log, and records on
+    /// disk that it is not sent yet. Does nothing on a standalone node, where `orders` is `None`.
     fn send_order(
         &mut self,
         generation: &Generation,
@@ -341,7 +343,7 @@ impl GroupManager {
     }
 
     /// Carries out `enable` for a group that is not in this node's configuration. Returns `None` if
-    /// no order is stored for a group named `wanted`.
+    /// no drain or disable order is stored for a group named `wanted`.
     fn end_order_of_removed(
         &mut self,
         generation: &Generation,
@@ -382,7 +384,7 @@ impl GroupManager {
     }
 
     /// Matches the groups in `config` with the current groups and the cluster's groups, so that
-    /// each group keeps its stick id.
+    /// each group keeps the id by which sticks refer to it.
     fn update_for(&self, config: &ProcessSettings) -> GroupUpdate {
         let mut groups = self.saved.update_for(config);
         if self.saved.has_cluster_ids()
@@ -393,8 +395,8 @@ impl GroupManager {
         groups
     }
 
-    /// Switches the process to `config`. On failure, the groups' registry is restored and nothing
-    /// changes.
+    /// Switches the process to `config`. On failure, undoes its changes to the group registry, so
+    /// that nothing changes.
     fn publish(
         &self,
         process: &mut dyn Process,
@@ -411,8 +413,8 @@ impl GroupManager {
         Ok(groups)
     }
 
-    /// Saves the groups of a newly applied configuration. In a cluster, also updates the queued
-    /// `orders` for renamed groups.
+    /// Saves the groups of a newly applied configuration. In a cluster, also moves the queued drain
+    /// and disable `orders` of renamed groups to their new names.
     fn save(&mut self, groups: GroupUpdate, orders: Option<&mut Orders>) -> Renumbering {
         if let Some(orders) = orders {
             orders.follow_groups(groups.identities());
@@ -420,8 +422,8 @@ impl GroupManager {
         self.saved.save(groups)
     }
 
-    /// Saves each group's lasting order, including orders from other nodes, and whether the order
-    /// still has to be sent to the Raft log. Does nothing on a standalone node.
+    /// Saves each group's `--keep` order, even if another node received it, and whether it still
+    /// has to be sent to the Raft log. Does nothing on a standalone node.
     fn save_orders_of(&mut self, generation: &Generation, orders: Option<&mut Orders>) {
         let Some(orders) = orders else { return };
         self.saved.save_orders(
@@ -489,7 +491,8 @@ pub(crate) fn discover_at_start(
         is_in_use: &|_| true,
         now,
     };
-    // Update twice, because an update that adds an address never lets another address leave.
+    // Update twice. An update that adds an address never removes another, so only the second update
+    // can mark outdated addresses as leaving.
     discovery.update(config, &inputs);
     discovery.update(config, &inputs);
     *config = discovery.expand(config);

@@ -1,15 +1,15 @@
 //! Controls the life cycle of the process: start, reload, upgrade and stop.
 //!
-//! `Supervisor::launch` starts all parts in order. The supervisor's thread then waits for orders,
-//! which come from operators' commands and from signals. It carries them out one at a time, until
-//! an order ends the process.
+//! `Supervisor::launch` starts all parts in order. The supervisor's thread then waits for commands
+//! from operators and from signals; the code calls both *orders*. It carries them out one at a
+//! time, until one ends the process.
 
 mod clients; // the commands `sticks remove`, `sticks move` and `connections close`
 
 mod dry_run; // `reload --dry-run`: predicts the effects of a reload
 mod evacuate; // moves connections to another node, or receives them from one
 pub mod files; // checks the paths of the files that the process writes
-pub(crate) mod groups; // applies reloads, discovery results and orders to the groups
+pub(crate) mod groups; // applies reloads, `discover` results and status commands to the groups
 mod import; // the command `sticks import`
 mod mode; // the differences between a standalone node and a cluster member
 mod names; // starts the DNS lookups that a configuration needs
@@ -17,7 +17,7 @@ mod orders; // the commands `drain`, `disable` and `enable`
 pub(crate) mod preflight; // `tcpffee check`: finds problems that would prevent a start
 mod process; // gives the group manager access to the proxy and the health checks
 mod reload; // applies a changed configuration
-pub mod signals; // turns Unix signals into stop and reload orders
+pub mod signals; // turns Unix signals into stop and reload commands
 mod start; // the sequence of a cold start, and of the start after an upgrade
 mod starting; // the individual steps of starting the process
 mod stop; // lets open connections end, then saves the state
@@ -65,15 +65,15 @@ pub use start::StartError;
 #[cfg(not(test))]
 pub use crate::released::supervisor::Start;
 
-/// The longest time that one order may take before the watchdog considers the supervisor stuck. It
-/// covers the known waits: 3 s for DNS in a reload, 2 s for the cluster to apply a drain or
+/// The longest time that one command may take before the watchdog considers the supervisor stuck.
+/// It covers the known waits: 3 s for DNS in a reload, 2 s for the cluster to apply a drain or
 /// disable, up to 40 s to change a stick, and 5 s per Raft group to form a cluster.
 const ORDER_TIMEOUT: Duration = Duration::from_secs(60);
-/// How often the supervisor polls for changed server addresses, `discover` results and health
-/// verdicts. Failed writes of small state files are retried at the same interval.
+/// How often the supervisor polls for changes of server addresses, `discover` results, health check
+/// results and virtual IPs. Failed writes of small state files are retried at the same interval.
 const ADDRESS_POLL: Duration = Duration::from_millis(250);
 
-/// Owns all parts of a running tcpffee process, and carries out operators' orders.
+/// Owns all parts of a running tcpffee process, and carries out operators' commands.
 pub struct Supervisor {
     proxy: Proxy,
     health: Health,
@@ -102,22 +102,22 @@ pub struct Supervisor {
     control: ControlSocket,
     pid_file: PidFile,
     watched: WatchedLoop,
-    /// Receives a message when the watchdog probes the supervisor, which wakes the supervisor's
-    /// loop.
+    /// Wakes the supervisor's loop whenever the watchdog tests whether that loop is still running.
     wakeups: Receiver<()>,
     /// The thread that feeds systemd's watchdog. It keeps running while the process stops, until
     /// the state is saved.
     watchdog: Watchdog,
 }
 
-/// The reason why the supervisor's loop ends: a stop, or an upgrade that has been committed.
+/// The reason why the supervisor's loop ends: a stop, or an upgrade whose new process has taken
+/// over the connections.
 enum Ending {
     Stop(Reply),
     Upgrade(Committed, Reply),
 }
 
 impl Supervisor {
-    /// Carries out orders until a stop or an upgrade ends the process. Returns the exit code.
+    /// Carries out commands until a stop or an upgrade ends the process. Returns the exit code.
     pub(crate) fn serve(mut self, orders: Receiver<PendingOrder>) -> u8 {
         let cluster_due = self.mode.cluster().map_or_else(never, |it| it.link().due());
         let offered_moves = self.evacuation.offers();
@@ -160,7 +160,8 @@ impl Supervisor {
         }
     }
 
-    /// Carries out one order and sends its reply. Returns `Break` if the order ends the process.
+    /// Carries out one command and sends its reply. Returns `Break` if the command ends the
+    /// process.
     fn carry_out(&mut self, PendingOrder { order, reply }: PendingOrder) -> ControlFlow<Ending> {
         let is_witness = self.proxy.in_force().config.is_witness;
         let result = match &order {
@@ -217,8 +218,8 @@ impl Supervisor {
     }
 
     fn set_status(&mut self, group: &str, status: Status, keep: bool) -> Result<Report, String> {
-        // Apply pending holds from `rise = "manual"` checks first, so that no such hold can undo
-        // this `enable`.
+        // A failed check with `rise = "manual"` takes its group out until an `enable`. Apply any
+        // such pending failure first, so that it cannot undo an `enable` given now.
         self.follow_verdicts();
         let process = RunningProcess {
             proxy: &mut self.proxy,
@@ -243,7 +244,8 @@ impl Supervisor {
     }
 }
 
-/// Builds the plan of health checks for `config`, with the stick ids from `groups`.
+/// Builds the plan of health checks for `config`. `groups` supplies the ids by which sticks and the
+/// cluster refer to each group.
 fn check_plan(config: &ProcessSettings, groups: &GroupUpdate) -> Plan {
     let plan = Plan::from(config).with_standalone_ids(&groups.standalone_ids());
     plan.with_cluster_ids(groups.cluster_ids())

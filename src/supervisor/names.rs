@@ -16,8 +16,9 @@ pub(super) fn host_names(config: &ProcessSettings) -> BTreeSet<String> {
     uses(config).into_keys().collect()
 }
 
-/// Returns every host name in `config` with the purpose of its lookup. A target name that several
-/// services share is assigned to the service with the fewest names.
+/// Returns every host name in `config` with the purpose of its lookup. The names of a service's
+/// targets share that service's lookup threads. A name that several services use is assigned to the
+/// service with the fewest names.
 pub(super) fn uses(config: &ProcessSettings) -> BTreeMap<String, Use> {
     let mut by_service = BTreeMap::<ServiceId, BTreeSet<&str>>::new();
     for group in &config.groups {

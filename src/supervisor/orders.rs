@@ -32,7 +32,7 @@ fn command(status: Status) -> &'static str {
 pub struct Report {
     /// One sentence that describes what has changed.
     pub text: String,
-    /// Further lines for the operator, such as warnings and how long the order lasts.
+    /// Further lines for the operator, such as warnings and how long a drain or disable lasts.
     pub lines: Vec<String>,
 }
 
@@ -47,8 +47,8 @@ pub struct Given {
 }
 
 impl Given {
-    /// Builds the reply to the operator. Call this after the cluster has applied the order, so that
-    /// the reply shows the resulting status.
+    /// Builds the reply to the operator's `drain`, `disable` or `enable`. Call this after the
+    /// cluster has applied the command, so that the reply shows the resulting status.
     pub fn report(mut self, generation: &Generation, group: &Group) -> Report {
         let has_changed = self.is_new || group.status() != self.status_before;
         let text = describe_change(group, self.status_before, has_changed);
@@ -61,14 +61,14 @@ impl Given {
     }
 }
 
-/// Sets a group's status on this node. The status lasts until the next reload, or with `keep` until
-/// `tcpffee enable`.
+/// Sets a group's status on this node. The status lasts until the next reload or restart, or with
+/// `keep` until `tcpffee enable`.
 ///
-/// `is_logged` means that the cluster's Raft log will store the order, so a failure to save the
-/// local copy is ignored.
+/// `is_logged` means that the cluster's Raft log will store the new status, so a failure to save
+/// the local copy is ignored.
 ///
 /// # Errors
-/// An order with `keep` cannot be saved.
+/// `keep` is set, but the status cannot be saved.
 pub fn give(
     process: &dyn Process,
     saved_groups: &mut SavedGroups,
@@ -123,7 +123,7 @@ pub fn give(
 }
 
 /// Builds the reply to `enable` for a group that is no longer configured. `saved` is the result of
-/// saving the end of the group's order.
+/// removing the group's drain or disable order from the disk.
 pub fn report_removed(wanted: &str, saved: io::Result<()>) -> Result<Report, String> {
     saved.map_err(|error| format!("the order for group {wanted} cannot be ended: {error}"))?;
     Ok(Report {
@@ -145,8 +145,8 @@ fn describe_change(group: &Group, before: Status, has_changed: bool) -> String {
     }
 }
 
-/// Returns warnings for the reply to an order. They explain why the group's status differs from the
-/// `ordered` status, and report ports on which no group takes new clients.
+/// Returns warnings for the reply to `drain`, `disable` or `enable`. They explain why the group's
+/// status differs from the `ordered` status, and report ports on which no group takes new clients.
 fn warnings(generation: &Generation, group: &Group, ordered: Status) -> Vec<String> {
     let mut lines = Vec::new();
     let intended = group.intended_status();
@@ -194,8 +194,8 @@ fn warn_unserved(generation: &Generation) -> Option<String> {
     }
 }
 
-/// Returns a line that tells the operator how long the group's current order lasts, or `None` if
-/// the group has no order.
+/// Returns a line that tells the operator how long the group's current drain, disable or enable
+/// order lasts, or `None` if it has none.
 fn duration(group: &Group, lasting: Option<Status>) -> Option<String> {
     let ordered = group.status_override.get()?;
     let id = group.settings.handle();
@@ -230,7 +230,8 @@ pub struct PreviousOrder {
     is_lasting: bool,
 }
 
-/// Returns the current order of every group that has one, for comparison after a reload.
+/// Returns the current drain, disable or enable order of every group that has one, for comparison
+/// after a reload.
 pub fn present_orders(groups: &Groups, saved_groups: &SavedGroups) -> Vec<PreviousOrder> {
     let orders = groups.iter().filter_map(|group| {
         let status = group.status_override.get()?;
@@ -244,8 +245,9 @@ pub fn present_orders(groups: &Groups, saved_groups: &SavedGroups) -> Vec<Previo
     orders.collect()
 }
 
-/// Resets each group's order to its saved `--keep` order, or ends the order if there is none. This
-/// is for a reload of an unchanged file, which builds no new groups.
+/// Ends each drain, disable or enable order that was given without `--keep`, and restores the
+/// group's saved `--keep` order, if any. This is for a reload of an unchanged file, which builds no
+/// new groups.
 pub fn keep_lasting(process: &dyn Process, saved_groups: &SavedGroups) {
     for group in process.in_force().groups.iter() {
         let lasting = saved_groups.order(group.id);
@@ -266,8 +268,9 @@ pub fn keep_lasting(process: &dyn Process, saved_groups: &SavedGroups) {
     }
 }
 
-/// Returns one line for each of the `previous` orders, which tells whether the reload has ended the
-/// order and how to repeat it. `numbers` maps the old group ids to the new ids.
+/// Returns one line for each of the `previous` drain, disable and enable orders. The line tells
+/// whether the reload has ended the order, and how to repeat it. `numbers` maps the old group ids
+/// to the new ids.
 pub fn describe_after_reload(
     previous: &[PreviousOrder],
     numbers: &BTreeMap<GroupId, GroupId>,

@@ -70,8 +70,8 @@ impl Process for RunningProcess<'_> {
 
     fn has_failed(&self, group: &Group) -> bool {
         group.settings.watch_check().is_some_and(|it| {
-            // Also accept a client's recent failed connect, because the outage may have ended
-            // before DNS showed the change.
+            // Count a client's recent failed connect as a failure too, because the server's outage
+            // may have ended before its address left DNS.
             self.health.has_failed(group.id, &it)
                 || group.has_failed_recently(
                     (it.protocol, it.port),
@@ -97,8 +97,8 @@ impl Supervisor {
         (&mut self.groups, process)
     }
 
-    /// Saves the orders that came from the cluster, and gives the groups the cluster's stick ids if
-    /// their ids differ.
+    /// Saves the drain and disable orders that came from the cluster. If the groups' ids differ
+    /// from the cluster's, also gives the groups the cluster's ids.
     pub(super) fn follow_cluster(&mut self) {
         // Exempt this work from the watchdog. A hanging disk must not get the process killed, with
         // all its connections.

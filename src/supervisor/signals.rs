@@ -1,4 +1,4 @@
-//! Turns signals into orders for the supervisor: SIGINT and SIGTERM stop the process, and SIGUSR1
+//! Turns signals into commands for the supervisor: SIGINT and SIGTERM stop the process, and SIGUSR1
 //! and SIGHUP reload the configuration.
 //!
 //! SIGPIPE is ignored, as in every Rust program. A signal that arrives while its own handler is
@@ -25,7 +25,7 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The number of SIGINT and SIGTERM signals received so far.
 static STOP_SIGNALS: AtomicU32 = AtomicU32::new(0);
 
-/// The error that a signal handler could not be installed.
+/// An error: a signal handler could not be installed.
 #[derive(Debug, thiserror::Error)]
 pub enum SignalError {
     /// The handler for SIGINT could not be installed.
@@ -36,8 +36,8 @@ pub enum SignalError {
     Others(#[from] io::Error),
 }
 
-/// Installs the signal handlers, which send stop and reload orders to `orders`. Call this only
-/// once.
+/// Installs the signal handlers, which send stop and reload commands to the supervisor's queue,
+/// `orders`. Call this only once.
 ///
 /// # Errors
 /// A handler cannot be installed, or its thread cannot be started.
@@ -63,8 +63,8 @@ pub(crate) fn send_as_orders(orders: Sender<PendingOrder>) -> Result<(), SignalE
     Ok(())
 }
 
-/// Sends a stop order to the supervisor. The second stop signal also starts a thread that forces an
-/// exit after `EXIT_TIMEOUT`, in case the supervisor is stuck in a system call.
+/// Sends a stop command to the supervisor. The second stop signal also starts a thread that forces
+/// an exit after `EXIT_TIMEOUT`, in case the supervisor is stuck in a system call.
 fn send_stop(orders: &Sender<PendingOrder>, signal: &str) {
     if STOP_SIGNALS.fetch_add(1, Ordering::SeqCst) == 1 {
         let last_resort = thread::Builder::new()
@@ -81,8 +81,8 @@ fn send_stop(orders: &Sender<PendingOrder>, signal: &str) {
     send(orders, signal, Order::Stop);
 }
 
-/// Logs a signal, and sends its `order` to the supervisor. Blocks while the queue is full; the
-/// kernel keeps further signals pending meanwhile.
+/// Logs a signal, and sends the matching command, `order`, to the supervisor. Blocks while the
+/// queue is full; the kernel keeps further signals pending meanwhile.
 fn send(orders: &Sender<PendingOrder>, signal: &str, order: Order) {
     log::info!("{signal} received");
     if orders.send(PendingOrder::from_signal(order)).is_err() {

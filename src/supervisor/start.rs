@@ -30,8 +30,8 @@ use crate::util::event_log::EventKind;
 use crate::util::state_file::{LockError, lock_path};
 use crate::{cluster, health, stats};
 
-/// The interval at which the new process of an upgrade handles the cluster's requests while it
-/// waits to rejoin the cluster.
+/// While the new process of an upgrade waits to rejoin the cluster, it checks at this interval
+/// whether its groups must take new ids from the Raft log.
 const REJOIN_POLL: Duration = Duration::from_millis(10);
 
 /// The inputs for starting the process.
@@ -43,12 +43,12 @@ pub(crate) struct Launch {
     /// The file that a reload reads. `None` if the configuration is built in and cannot be
     /// reloaded.
     pub config_path: Option<PathBuf>,
-    /// The configuration file's stamp, taken just before the file was read. It reveals later edits
-    /// of the file.
+    /// The configuration file's metadata, taken just before the file was read. A later difference
+    /// shows that the file was edited.
     pub config_stamp: Option<crate::config::FileStamp>,
     /// The connection to systemd, which is notified of the start, the stop and every reload.
     pub service_manager: ServiceManager,
-    /// The sending end of the supervisor's order queue, for use by the control socket.
+    /// The sending end of the supervisor's command queue, for use by the control socket.
     pub orders: Sender<PendingOrder>,
     /// The executable that an upgrade starts. `None` if this process cannot be upgraded.
     pub program: Option<Program>,
@@ -75,7 +75,8 @@ pub enum StartError {
     /// The saved stick table cannot be read.
     #[error(transparent)]
     Load(#[from] save::LoadError),
-    /// The saved groups file, which holds the orders given with `--keep`, cannot be read.
+    /// The saved groups file, which holds the drain and disable orders given with `--keep`, cannot
+    /// be read.
     #[error(transparent)]
     SavedGroups(#[from] saved_groups::LoadError),
     /// The health checks cannot start.
@@ -197,8 +198,8 @@ impl Supervisor {
     }
 
     /// Waits up to `REJOIN_POLL` for this node to be able to serve clients, and returns whether it
-    /// is. Also takes new stick ids from the cluster, which the last node to be upgraded needs
-    /// before it can serve.
+    /// is. Also lets the groups take new ids from the cluster. The last node to be upgraded cannot
+    /// serve without that step.
     fn has_rejoined(&mut self) -> bool {
         self.watched.alive();
         let due = self.mode.cluster().map(|it| it.link().due());

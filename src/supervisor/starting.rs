@@ -152,8 +152,8 @@ impl<'a> Starting<'a> {
         Ok(())
     }
 
-    /// Restores the states of the health checks, from `handed` in an upgrade, or else from their
-    /// saved file.
+    /// Restores the states of the health checks from `handed`, which the old process of an upgrade
+    /// has sent. Without `handed`, reads them from their saved file.
     pub fn restore_checks(&mut self, handed: Option<HandedChecks>) -> Result<(), StartError> {
         let path = &self.start.environment.healthcheck_save_path;
         Ok(self.checks.restore(path, handed)?)

@@ -26,12 +26,12 @@ const LAST_RESPONSES_TIMEOUT: Duration = Duration::from_secs(1);
 const CUT_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Supervisor {
-    /// Stops the process: refuses new clients, gives open connections `shutdown_grace` to end, and
-    /// saves the state. Returns the exit code.
+    /// Stops the process. First moves the connections to another node if this node has a virtual IP
+    /// in `movable_addresses`. Then refuses new clients, gives open connections `shutdown_grace` to
+    /// end, and saves the state. Returns the exit code.
     pub(super) fn stop(mut self, reply: Reply, orders: Receiver<PendingOrder>) -> u8 {
         let grace = self.proxy.in_force().config.shutdown_grace;
-        // A further order, such as a second signal, ends the wait for a node that can take the
-        // connections.
+        // A further command or signal ends the wait for a node that can take the connections.
         self.evacuate_before_stop(&reply, || orders.is_empty());
         self.proxy.stop_accepting();
         let open = counted(self.proxy.connections() as u64, "open connection");
@@ -50,8 +50,8 @@ impl Supervisor {
         // has its own time limit.
         let _busy = self.watched.busy(Duration::MAX);
         let progress = self.service_manager.extend_timeout(STEP_TIMEOUT);
-        // Note the current count, so that UDP sessions are not reported as cut. They have already
-        // ended with the same reason.
+        // Note how many sessions have already ended with `End::Shutdown`. These are UDP sessions,
+        // which must not be reported as cut.
         let cut_before = self.proxy.view().ended(End::Shutdown);
         if !all_ended {
             progress.step("stopping: cutting connections");
@@ -95,7 +95,7 @@ impl Supervisor {
         for reply in replies {
             reply.done_with_exit(exit, text.clone(), Vec::new());
         }
-        // Drop the orders that came too late, so that their senders get an error.
+        // Drop the commands that came too late, so that their senders get an error.
         drop(orders);
         self.control.close(LAST_RESPONSES_TIMEOUT);
         self.pid_file.release();

@@ -18,16 +18,17 @@ use crate::util::event_log::EventKind;
 /// stick.
 #[derive(Debug, Default)]
 pub(super) struct Everybody {
-    /// The group of each such service's stick at the last poll, kept so that a change can be
-    /// logged.
+    /// For each `key = "everybody"` service, the group that its stick pointed to at the last poll.
+    /// It is kept so that a change can be logged.
     groups: HashMap<ServiceId, StickId>,
     /// In a cluster, tracks the failover operations that have been proposed to the Raft log.
     moves: Sending,
 }
 
 impl Supervisor {
-    /// Returns whether the configuration needs [`Supervisor::follow_verdicts`] to be called
-    /// periodically.
+    /// Returns whether [`Supervisor::follow_verdicts`] must be called periodically. That is so if a
+    /// check has `rise = "manual"`, or if checks can take out a group of a `key = "everybody"`
+    /// service.
     pub(super) fn has_verdicts_to_follow(&self) -> bool {
         let has_some = |group: &GroupSettings| {
             group.healthchecks.iter().any(|it| it.rises_manually())

@@ -27,9 +27,9 @@ use rustix::time::{ClockId, clock_gettime};
 /// The interval at which the clock's ticker thread records that the process is running.
 const TICK: Duration = Duration::from_millis(100);
 
-/// How far the clock advances after the last run of its ticker thread. A longer gap is treated as a
-/// pause of the process, and left out. The value allows for a ticker that is a few ticks late on a
-/// busy machine.
+/// The furthest that the clock advances after the last run of its ticker thread. A longer gap is
+/// treated as a pause of the process, and the rest of the gap is left out. The value allows for a
+/// ticker that is a few ticks late on a busy machine.
 pub const LONGEST_STEP: Duration = Duration::from_millis(400);
 
 /// A pause of the process is logged if it lasts at least this long.
@@ -136,7 +136,7 @@ impl Clock {
     ///   pending input before you treat a peer as timed out.
     /// - The time never goes backwards. A call takes no lock and makes no system call.
     /// - While the process runs, the clock is as fast as real time. After a wait, read the clock
-    ///   again: if the process was paused meanwhile, the deadline has not been reached yet.
+    ///   again: a pause of the process postpones every deadline, so it may not have passed yet.
     /// - For uptimes, dates and leases, use [`std::time::Instant`], [`std::time::SystemTime`] or
     ///   the boot time instead.
     pub fn now(&self) -> Millis {
@@ -176,9 +176,10 @@ static RUNNING: RunningTime = RunningTime::new();
 struct RunningTime {
     /// The total monotonic time that was left out because the process was paused.
     left_out_ms: AtomicU64,
-    /// The highest running time that the clock may return until the ticker runs again.
+    /// The highest value that the clock may return until the ticker thread runs again. This limit
+    /// makes the clock stand still during a pause of the process.
     horizon_ms: AtomicU64,
-    /// The running time at which the last pause of the process ended.
+    /// The clock's value, in ms, at the end of the process's last pause.
     paused_at_ms: AtomicU64,
     /// The length of the last pause of the process, or zero if there has been none.
     paused_for_ms: AtomicU64,
@@ -195,18 +196,19 @@ impl RunningTime {
         }
     }
 
-    /// Returns the current running time in ms. `monotonic_ms` reads the monotonic clock.
+    /// Returns the monotonic time in ms, less the pauses of the process. `monotonic_ms` reads the
+    /// monotonic clock.
     fn now_ms(&self, monotonic_ms: impl FnOnce() -> u64) -> u64 {
-        // Load the two values in the reverse order of the ticker's stores. A thread that sees the
-        // old horizon with the new `left_out` then returns the old horizon, so the clock never goes
-        // backwards.
+        // Load `horizon_ms` first; the ticker stores it last. Otherwise this thread could combine
+        // the new horizon with the old `left_out_ms`. It would count the pause as time, and the
+        // next reading would go backwards.
         let horizon = self.horizon_ms.load(Ordering::Acquire);
         let left_out = self.left_out_ms.load(Ordering::Acquire);
         monotonic_ms().saturating_sub(left_out).min(horizon)
     }
 
-    /// Returns the running time at the end of the process's last pause, and the pause's length.
-    /// Returns `None` if there has been no pause.
+    /// Returns the clock's value in ms at the end of the process's last pause, and the pause's
+    /// length. Returns `None` if there has been no pause.
     fn last_pause(&self, monotonic_ms: impl FnOnce() -> u64) -> Option<(u64, Duration)> {
         let horizon = self.horizon_ms.load(Ordering::Acquire);
         let left_out = self.left_out_ms.load(Ordering::Acquire);

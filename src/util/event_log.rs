@@ -45,13 +45,14 @@ pub struct Event {
 #[cfg_attr(test, derive(ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum EventKind {
-    /// The status of a group changed.
+    /// The status of a group changed, `discover` added or removed a group, or a service failed
+    /// over.
     Status,
     /// The configuration was reloaded, or the reload was refused.
     Reload,
     /// An operator gave a command.
     Operator,
-    /// The process started, stopped or had a problem.
+    /// The process started, stopped, moved connections to or from another node, or had a problem.
     Process,
     /// The cluster had an election or a conflict, or a node joined or left.
     Cluster,

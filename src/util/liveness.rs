@@ -45,9 +45,10 @@ impl Liveness {
         self.advance(now, nodes.into_iter().map(silent_ms));
     }
 
-    /// Updates how long each node has been silent, given Raft's value in ms. `None` means that this
-    /// leader has never had a message from the node. The previous leader may have had one, so that
-    /// node's silence starts at the first update.
+    /// Updates how long each node has been silent. Each item has the ms since the node's last
+    /// message, as Raft measures it, or `None` if this leader has never had one. A node's silence
+    /// is counted from the first update at the earliest, because the previous leader may have heard
+    /// from it.
     pub(crate) fn advance(
         &mut self,
         now: Millis,
@@ -66,8 +67,8 @@ impl Liveness {
         self.nodes = silence.collect();
     }
 
-    /// Returns the time since this leader's last message from `node`, excluding pauses of this
-    /// process.
+    /// Returns how long this leader has had no message from `node`, excluding pauses of this
+    /// process. The time is counted from the first update at the earliest.
     pub fn silence(&self, node: NodeId) -> Duration {
         self.nodes.get(&node).copied().unwrap_or_default().running
     }

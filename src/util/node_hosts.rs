@@ -6,8 +6,9 @@ use std::sync::LazyLock;
 
 use arc_swap::ArcSwap;
 
-/// The host of each generated node id. An entry never changes, because the id is derived from the
-/// host. Removed peers keep their entries, because Raft's messages may still mention them.
+/// The `host` of each peer that has no `mac_address`, by its node id. Such an id is derived from
+/// the host, so an entry never changes. Removed peers keep their entries, because Raft's messages
+/// may still mention them.
 static HOSTS: LazyLock<ArcSwap<BTreeMap<String, String>>> = LazyLock::new(ArcSwap::default);
 
 pub(crate) fn add(id: &str, host: &str) {

@@ -6,7 +6,7 @@
 //! | `<path>` | the state |
 //! | `<path>.new` | the state being written; renamed when it is complete and on disk |
 //! | `<path>.lock` | locked by the process that uses the path |
-//! | `<path>.set-aside-<unix seconds>` | a state that could not be read, kept for people to look at |
+//! | `<path>.set-aside-<unix seconds>` | a state that is unreadable or no longer used, kept for people to look at |
 
 use std::ffi::OsString;
 use std::fmt::Debug;

@@ -12,32 +12,34 @@ use crossbeam_channel::{Receiver, bounded};
 
 use crate::util::clock::{Clock, Millis};
 
-/// A callback that wakes an event loop for one iteration. A loop without access to its
-/// [`WatchedLoop`] responds through the given [`Probe`] instead.
+/// A callback that wakes an event loop for one iteration, so that the loop can give the watchdog a
+/// sign of life. A loop without access to its [`WatchedLoop`] does that through the given
+/// [`Probe`].
 type Wake = Box<dyn Fn(Probe) + Send + Sync>;
 
-/// The list of event loops that the watchdog probes. Clones share the same list.
+/// The list of event loops that the watchdog regularly asks for a sign of life. Clones share the
+/// same list.
 #[derive(Clone, Debug, Default)]
 pub struct WatchedLoops {
     loops: Arc<Mutex<Vec<Arc<LoopState>>>>,
 }
 
-/// An event loop's registration with the watchdog. The loop keeps this value while it runs; after
-/// the drop, the loop is no longer probed.
+/// An event loop's registration with the watchdog. The loop keeps this value while it runs. Once
+/// the value is dropped, the watchdog ignores the loop.
 #[derive(Debug)]
 pub struct WatchedLoop {
     state: Arc<LoopState>,
 }
 
-/// A handle for responding to the watchdog's probe, for a loop that has no access to its
-/// [`WatchedLoop`].
+/// A handle through which an event loop gives the watchdog a sign of life, if the loop has no
+/// access to its [`WatchedLoop`].
 #[derive(Debug)]
 pub struct Probe {
     state: Arc<LoopState>,
 }
 
-/// A guard that exempts an event loop from the watchdog's probes, until the guard is dropped or its
-/// time limit passes.
+/// A guard that keeps the watchdog from considering an event loop stuck, until the guard is dropped
+/// or its time limit passes.
 #[derive(Debug)]
 pub struct Busy {
     state: Arc<LoopState>,
@@ -47,11 +49,11 @@ struct LoopState {
     name: String,
     wake: Wake,
     clock: Clock,
-    /// Whether the watchdog has sent a probe to which the loop has not responded yet.
+    /// Whether the watchdog has requested a sign of life that the loop has not given yet.
     is_probed: AtomicBool,
     has_ended: AtomicBool,
-    /// The time, as [`Millis`], until which the loop is exempt from probes. Zero if the loop is not
-    /// exempt.
+    /// The time, as [`Millis`], until which the watchdog does not consider the loop stuck. Zero if
+    /// the loop has no such exemption.
     busy_until_ms: AtomicU64,
 }
 
@@ -76,7 +78,7 @@ impl WatchedLoops {
     }
 
     /// Registers an event loop that blocks on channels. The loop must also select on the returned
-    /// channel, through which each probe wakes it.
+    /// channel, through which the watchdog wakes it to get a sign of life.
     pub fn register_channel(&self, name: impl Into<String>) -> (WatchedLoop, Receiver<()>) {
         let (sender, wakeups) = bounded(1);
         let wake = move |_| {
@@ -86,7 +88,8 @@ impl WatchedLoops {
         (self.register(name, wake), wakeups)
     }
 
-    /// Marks every registered loop as probed, and wakes the loop so that it can respond.
+    /// Requests a sign of life from every registered event loop, and wakes each loop so that it can
+    /// respond.
     pub fn probe(&self) {
         for state in self.running() {
             state.is_probed.store(true, Ordering::Relaxed);
@@ -97,8 +100,8 @@ impl WatchedLoops {
         }
     }
 
-    /// Returns the names of the loops that have not responded to the last probe, except loops that
-    /// hold a [`Busy`] guard.
+    /// Returns the names of the event loops that have given no sign of life since the last
+    /// [`WatchedLoops::probe`]. Loops with an unexpired [`Busy`] guard are left out.
     pub fn unresponsive(&self) -> Vec<String> {
         let mut running = self.running();
         running.retain(|state| !state.is_busy() && state.is_probed.load(Ordering::Relaxed));
@@ -119,14 +122,14 @@ impl WatchedLoops {
 }
 
 impl WatchedLoop {
-    /// Responds to the watchdog's pending probe, if any. Call this in every iteration of the loop;
-    /// it usually costs one relaxed load.
+    /// Gives the watchdog a sign of life. Call this in every iteration of the event loop; it
+    /// usually costs one relaxed load.
     pub fn alive(&self) {
         self.state.answer();
     }
 
-    /// Exempts the loop from the watchdog's probes during long work, for at most `limit`. Dropping
-    /// the returned guard ends the exemption, and responds to any pending probe.
+    /// Keeps the watchdog from considering the loop stuck during long work, for at most `limit`.
+    /// Dropping the returned guard ends the exemption, and counts as a sign of life.
     pub fn busy(&self, limit: Duration) -> Busy {
         let Millis(until) = self.state.clock.now() + limit;
         self.state.busy_until_ms.store(until, Ordering::Relaxed);
@@ -143,7 +146,7 @@ impl Drop for WatchedLoop {
 }
 
 impl Probe {
-    /// Responds to the probe. Call this when the loop has run an iteration.
+    /// Gives the watchdog a sign of life. Call this when the event loop has run an iteration.
     pub fn answer(&self) {
         self.state.answer();
     }
@@ -151,7 +154,7 @@ impl Probe {
 
 impl Drop for Busy {
     fn drop(&mut self) {
-        // Respond to the probe before ending the exemption, or the watchdog could see the loop as
+        // Give the sign of life before ending the exemption, or the watchdog could see the loop as
         // stuck in between.
         self.state.answer();
         self.state.busy_until_ms.store(0, Ordering::Release);

@@ -1,55 +1,65 @@
-//! The fallback for a node that receives the stick table's Raft log, but not the health votes,
-//! which have their own Raft group. A firewall can cause this.
+//! The fallback for a node that receives the stick table's Raft log, but no health-check votes. The
+//! nodes vote on each check's result in a separate Raft group, whose ports a firewall may block.
 //!
-//! Old health verdicts would keep clients at a dead server, or away from a server that has
-//! recovered. So the node uses its own check results instead. The stick table's leader writes its
-//! verdicts to the log for all nodes, so a leader without votes first resigns: another node may
-//! have the votes. If the node is soon elected again, it remains leader.
+//! Outdated votes would keep clients at a dead server, or away from a server that has recovered. So
+//! the node uses its own check results instead. These can drain a group or bring it back, but
+//! cannot disable it.
+//!
+//! The stick table's leader writes the groups' health statuses to the log for all nodes. So a
+//! leader without votes first resigns, because another node may have the votes. If the node is soon
+//! elected again, it remains leader.
 
 use std::time::Duration;
 
 use crate::util::clock::Millis;
 
-/// Health votes are considered missing after twice the longest election timeout plus this margin.
+/// Health-check votes are considered missing after twice the longest election timeout plus this
+/// margin.
 const MARGIN: Duration = Duration::from_secs(4);
-/// After resigning, a node waits this many times the timeout for missing votes. If it is not
-/// elected again within that time, it assumes that its successor has the health votes.
+/// How long a leader that resigned for lack of health-check votes waits to be elected again, as a
+/// multiple of the timeout for missing votes. After that, it assumes that its successor has the
+/// votes.
 const SETTLED_WAITS: u32 = 4;
-/// How long the other nodes get to replace their outdated health votes, once this node receives
-/// votes again.
+/// How long this node keeps using its own check results after health-check votes arrive again, if
+/// those votes would disable a group that passes here. The other nodes get this time to update
+/// their votes.
 const RENEWED_WITHIN: Duration = Duration::from_secs(30);
 
-/// The inputs of [`Votes::next`]: the current situation of a node that receives no health votes.
+/// The inputs of [`Votes::next`]: the current situation of a node that receives no health-check
+/// votes.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Facts {
-    /// Whether this node has a lease in the stick table's Raft group. Without that lease,
-    /// `no_quorum` determines the node's behaviour.
+    /// Whether this node has a lease in the stick table's Raft group. Without that lease, the node
+    /// does not start to treat health-check votes as missing, because `no_quorum` determines its
+    /// behaviour.
     pub has_lease: bool,
     pub leads: bool,
     pub longest_election: Duration,
 }
 
-/// Whether this node receives the cluster's health votes, and which fallback applies if it does
-/// not.
+/// Whether this node receives the other nodes' votes on health checks, and which fallback applies
+/// if it does not.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Votes {
     Current,
-    /// Health votes have not arrived since this time. The last verdicts still apply.
+    /// Health-check votes have not arrived since this time. The majority's last results still
+    /// apply.
     Awaited(Millis),
     Missing,
-    /// Health votes are missing, and this node resigned as leader of the stick table at this time.
+    /// Health-check votes are missing, so this node resigned as leader of the stick table at this
+    /// time. Another node may have the votes.
     Resigned(Millis),
-    /// Health votes are missing, but this node leads the stick table despite resigning. Its own
-    /// check results replace the votes for all nodes.
+    /// Health-check votes are missing. This node resigned for that reason, but leads the stick
+    /// table nevertheless. It now writes its own check results to the log for all nodes.
     Replaced,
-    /// Health votes have been arriving again since this time, but they would disable a group that
-    /// passes this node's checks. The node still uses its own results.
+    /// Health-check votes have been arriving again since this time, but they would disable a group
+    /// that passes this node's checks. The node still uses its own results.
     Outdated(Millis),
 }
 
 impl Votes {
-    /// Returns the next state while health votes arrive. `are_outdated` means that the votes would
-    /// disable a group that passes this node's checks.
+    /// Returns the next state while health-check votes arrive. `are_outdated` means that the votes
+    /// would disable a group that passes this node's checks.
     pub fn with_lease(self, are_outdated: bool, now: Millis) -> Votes {
         match self {
             _ if !(self.uses_own_results() && are_outdated) => Votes::Current,
@@ -59,7 +69,7 @@ impl Votes {
         }
     }
 
-    /// Returns the next state while no health votes arrive.
+    /// Returns the next state while no health-check votes arrive.
     pub fn next(self, facts: Facts, now: Millis) -> Votes {
         use Votes::*;
         let elections = 2 * facts.longest_election;
@@ -77,13 +87,14 @@ impl Votes {
         }
     }
 
-    /// Returns whether this node uses its own health check results instead of the cluster's votes.
+    /// Returns whether this node uses its own health check results instead of the results that a
+    /// majority of the nodes has voted for.
     pub fn uses_own_results(self) -> bool {
         !matches!(self, Votes::Current | Votes::Awaited(_))
     }
 
-    /// Returns whether this node, as leader, may write its health verdicts to the stick table's
-    /// Raft log.
+    /// Returns whether this node, as leader, may write the groups' health statuses to the stick
+    /// table's Raft log.
     pub fn may_write_verdicts(self) -> bool {
         matches!(self, Votes::Current | Votes::Replaced)
     }
@@ -94,8 +105,8 @@ mod tests {
     use super::Votes::*;
     use super::*;
 
-    /// Simulates 1,000 s without health votes, with an election timeout of 10 s. Returns each new
-    /// state in which the node uses its own results, with the second at which the state began.
+    /// Simulates 1,000 s without health-check votes, with an election timeout of 10 s. Returns each
+    /// new state in which the node uses its own results, with the second at which the state began.
     fn changes(has_lease: fn(u64) -> bool, leads: fn(u64) -> bool) -> Vec<(u64, Votes)> {
         let mut votes = Current;
         let changes = (0..1_000).filter_map(|at| {

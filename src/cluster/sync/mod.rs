@@ -8,7 +8,7 @@
 //! code. Its decisions are made in the submodules, and in the cluster's modules `orders`,
 //! `stick_ids` and `addresses`.
 
-mod missing_votes; // the fallback for a node that does not receive the health votes
+mod missing_votes; // the fallback for a node that receives no health-check votes
 mod statement; // builds the operations that report this node's configuration
 mod statuses; // derives each group's status from the Raft log
 pub(super) mod thread; // the thread that runs the `Synchronizer` in the real process
@@ -35,8 +35,9 @@ use crate::util::clock::Millis;
 use crate::util::liveness::Liveness;
 use statuses::{Progress, Source};
 
-/// How long a new leader waits before it writes health statuses to the Raft log. The wait lets the
-/// leader receive the current health verdicts.
+/// How long a new leader of the stick table waits before it writes the groups' health statuses to
+/// the Raft log. The wait lets it receive the current health-check votes, which have their own Raft
+/// group.
 const HEALTH_DELAY: Duration = Duration::from_secs(1);
 
 /// The reason that is logged when the cluster sets a group to Up again.
@@ -65,7 +66,8 @@ pub(crate) struct Leadership<'a> {
     /// Returns the milliseconds since the leader last received a message from a node, or `None` if
     /// it never did.
     pub silent_ms: &'a dyn Fn(NodeId) -> Option<u64>,
-    /// Returns whether every node has either applied the given log index or lost its lease.
+    /// Returns whether every node has either applied the given log index or lost its lease, so that
+    /// no node still routes clients by an older state.
     pub has_passed: &'a dyn Fn(Index) -> bool,
     /// Returns the groups that fail their health checks, or `None` while the results are unknown.
     pub failing: &'a dyn Fn() -> Option<FailingGroups>,
@@ -75,16 +77,18 @@ pub(crate) struct Synchronizer {
     link: Arc<GroupLink>,
     registry: Arc<GroupRegistry>,
     is_upgrade: bool,
-    /// The number of the configuration generation from which `labels` was built.
+    /// The number of the configuration generation from which `labels` was built. Each change of the
+    /// groups or settings starts a new generation.
     generation: u64,
     labels: OwnLabels,
     addresses: AddressSync,
-    /// Whether this process has ever had a lease. Before its first lease, its replica may lack the
-    /// groups' stick ids.
+    /// Whether this process has ever had a lease. Before its first lease, its copy of the Raft log
+    /// may be too old to have the groups' current ids.
     has_had_lease: bool,
     progress: Progress,
-    /// The log index, and the time when this node was last cut off from the cluster, as of the last
-    /// review of open connections. A change of either value triggers another review.
+    /// Two values as of the last check of open connections against the groups' statuses: the log
+    /// index, and the time when this node was last cut off from the cluster. A change of either
+    /// value triggers another check.
     reviewed: (Index, Option<Millis>),
     orders: Sending,
     config: Sending,
@@ -188,9 +192,9 @@ impl Synchronizer {
                 Source::Log | Source::LogJustCaughtUp
                     if differs || source == Source::LogJustCaughtUp =>
                 {
-                    // Review open connections even if the group's effective status stays the same
-                    // because its local status is worse. Open connections depend on the cluster's
-                    // status.
+                    // Check open connections even if the group's effective status stays the same
+                    // because its local status is worse. Whether a connection may continue depends
+                    // on the cluster's status.
                     changes.needs_review = true;
                     if reason.is_empty() { UP_REASON } else { reason }
                 }
@@ -202,9 +206,9 @@ impl Synchronizer {
         }
     }
 
-    /// Returns whether open connections need a review because the agreed state has changed, or this
-    /// node was cut off, since the last review. A group may have been disabled and enabled again in
-    /// between.
+    /// Returns whether open connections must be checked against the groups' statuses again. That is
+    /// so if the agreed state has changed, or this node was cut off, since the last check. A group
+    /// may have been disabled and enabled again in between.
     fn has_missed_changes(&mut self, log: &LogView) -> bool {
         let node = &self.link.node;
         let now = (log.agreed.index, node.cut_off_at());
@@ -212,8 +216,9 @@ impl Synchronizer {
         can_judge && std::mem::replace(&mut self.reviewed, now) != now
     }
 
-    /// Proposes this node's server addresses, orders and configuration if the Raft log lacks them.
-    /// Also applies the log's addresses and orders on this node.
+    /// Proposes whatever the Raft log lacks of this node's state: its choice of server addresses,
+    /// its drain and disable orders, and its configuration. Also applies the log's addresses and
+    /// orders on this node.
     fn state(
         &mut self,
         log: &LogView,
@@ -224,14 +229,14 @@ impl Synchronizer {
         let link = Arc::clone(&self.link);
         let (node, own, has_lease) = (&link.node, link.node.identity(), link.node.has_lease());
         self.has_had_lease |= has_lease;
-        // After an upgrade, the stick ids can be trusted at once: they come from the old process,
-        // which had a lease.
+        // After an upgrade, trust the groups' ids without waiting for a lease, because they come
+        // from the old process.
         let may_state = self.has_had_lease || self.is_upgrade;
-        // Lock the orders before reading the configuration generation, so that no reload can come
-        // between the two.
+        // Lock the drain and disable orders before reading the configuration. A reload holds the
+        // same lock, so it cannot come between the two steps.
         let mut orders = link.try_orders();
         let generation = in_force();
-        // Check the stick ids even without a lease if the node has a stored table. A node that
+        // Check the groups' ids even without a lease if the node has a stored table. A node that
         // starts without a leader takes the ids from its stored Raft log.
         let are_agreed = (may_state || node.has_table()) && self.has_agreed_ids(log, &generation);
         let has_ids = are_agreed && may_state;
@@ -258,9 +263,9 @@ impl Synchronizer {
                 link.wake_supervisor();
             }
         }
-        // Beside nodes of earlier versions, the reported configuration includes this node's orders.
-        // Delay the report until the orders are in sync, because an order may have ended while this
-        // node was away.
+        // While some member has an older version, the group statuses that this node reports include
+        // its drain and disable orders. Delay the report until those orders match the log, because
+        // one may have ended while this node was away.
         let has_order = |group: &Group| group.status_override.get().is_some();
         let has_current_orders = has_lease && orders.is_some();
         if log.version >= APPLIED_ORDERS
@@ -276,8 +281,8 @@ impl Synchronizer {
         self.service_keys.send(node, Vec::from_iter(keys));
     }
 
-    /// Returns whether this node's groups use the stick ids from the Raft log. If not, wakes the
-    /// supervisor to change the ids.
+    /// Returns whether this node's groups use the ids that the Raft log assigns to them. If not,
+    /// wakes the supervisor to change the ids.
     fn has_agreed_ids(&mut self, log: &LogView, generation: &Generation) -> bool {
         if std::mem::replace(&mut self.generation, generation.number) != generation.number {
             self.labels.set(generation.labels().collect());
@@ -290,8 +295,9 @@ impl Synchronizer {
         are_agreed
     }
 
-    /// Proposes the operations that only the leader makes, such as health statuses and the handling
-    /// of silent members. `leadership` is `None` if this node is not the leader.
+    /// Proposes the operations that only the leader makes, such as writing the groups' health
+    /// statuses and unregistering members that have stopped responding. `leadership` is `None` if
+    /// this node is not the leader.
     pub fn lead(&mut self, leadership: Option<Leadership<'_>>, now: Millis) {
         let Some(leadership) = leadership else {
             self.leading = None;
@@ -309,13 +315,14 @@ impl Synchronizer {
         if !leading.duties.is_free() {
             return;
         }
-        // Write health statuses only if this node is registered in the log. This excludes a
-        // witness, and a node whose stick ids may be wrong.
+        // Write health statuses only if this node has registered its configuration in the log. This
+        // excludes a witness, which runs no checks, and a node whose group ids may be wrong.
         let has_checks = agreed.registration_of(node.identity()).is_some();
         let is_current = has_checks && now.since(leading.since) >= HEALTH_DELAY;
         let failing = is_current.then(leadership.failing).flatten();
-        // Find a fence (a change that all nodes must have applied) that has been passed. Test only
-        // the newest and the oldest fence, because each test blocks on the Raft driver.
+        // A fence is a change that waits until every node has applied it or lost its lease. Find a
+        // fence whose wait is over. Test only the newest and the oldest, because each test blocks
+        // on the Raft driver.
         let fences = [agreed.fences.last(), agreed.fences.first()];
         let mut fences = fences.into_iter().flatten().copied();
         let passed = fences.find(|&index| (leadership.has_passed)(index));
@@ -331,9 +338,9 @@ impl Synchronizer {
     }
 }
 
-/// Applies an order from the Raft log to one of this node's groups. `ordered` is the status that
-/// the log orders, or `None` if the order has ended. Returns the entry for [`Changes::groups`], or
-/// `None` if the group does not exist.
+/// Applies a drain, disable or enable order from the Raft log to one of this node's groups.
+/// `ordered` is the status that the log prescribes, or `None` if the order has ended. Returns the
+/// entry for [`Changes::groups`], or `None` if the group does not exist.
 fn set_order(
     generation: &Generation,
     new: OwnOrder,
@@ -353,8 +360,8 @@ fn set_order(
     Some((group.id, reason.to_owned(), Level::Info))
 }
 
-/// Returns whether the Raft log has this node's orders and configuration, and every group has the
-/// status that the cluster has agreed on.
+/// Returns whether the Raft log has this node's configuration and its drain, disable and enable
+/// orders, and every group has the status that the cluster has agreed on.
 pub(crate) fn is_applied(link: &GroupLink, generation: &Generation) -> bool {
     let are_sent = link.orders().are_sent();
     let log = link.log();

@@ -21,8 +21,9 @@ pub(super) fn config(log: &LogView, own: Identity, generation: &Generation) -> O
         .then_some(Op::SetConfig(wanted))
 }
 
-/// Returns the operation that marks this node as a witness in the Raft log. The list is empty if
-/// the log already has the mark, or if its version is too old.
+/// Returns the operation that marks this node in the Raft log as a witness (a voter that serves no
+/// clients). The list is empty if the log already has the mark, or if some member's version is too
+/// old for it.
 pub(super) fn witness(log: &LogView, own: Identity) -> Vec<Op> {
     let is_due = log.version >= ORDERS && !log.roles.witnesses.contains(&own.node);
     Vec::from_iter(is_due.then_some(Op::Witness))

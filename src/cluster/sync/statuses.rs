@@ -10,8 +10,8 @@ pub(super) enum Progress {
     /// The process is replaying the log and has no connections yet, so applying outdated group
     /// statuses does no harm.
     Reading,
-    /// The process is replaying the log but may already have connections, which an outdated group
-    /// status could reset.
+    /// The process is replaying the log, but may already have connections. The log's group statuses
+    /// are not applied yet, because an outdated Disabled status could reset those connections.
     Serving,
     /// The process has seen its own configuration in the log, so the log's group statuses are
     /// current.
@@ -21,13 +21,15 @@ pub(super) enum Progress {
 /// The source from which this node takes its groups' statuses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Source {
-    /// Use only this node's own configuration file, orders and health checks.
+    /// Ignore the Raft log, because this node has no leader. Only its own configuration file, its
+    /// drain and disable orders, and its health checks apply.
     Own,
     Unchanged,
-    /// Use the Raft log, but do not report changes, because old entries are being replayed.
+    /// Use the Raft log, but do not log status changes or pass them to the proxy, because old
+    /// entries are being replayed.
     OldLog,
-    /// Use the Raft log, with which this process has only just caught up. Report the status of
-    /// every group.
+    /// Use the Raft log. This process has only just caught up with it, so pass every group's status
+    /// to the proxy, even if it is unchanged.
     LogJustCaughtUp,
     Log,
 }
@@ -59,7 +61,8 @@ pub(super) fn agreed_status<'a>(agreed: &'a Agreed, group: &Group) -> (Status, &
     let id = group.stick_id;
     match agreed.groups.get(&id) {
         Some(known) if known.takes_new => (Status::Up, ""),
-        // A group of a service without sticks is Up even if other nodes do not have the group yet.
+        // In a service with `sticky = false`, the group is Up even if other nodes lack it, unless
+        // it has been drained or disabled.
         _ if !group.settings.service.sticky && !agreed.is_kept_out(id) => (Status::Up, ""),
         Some(known) => (known.status.max(Status::Draining), &known.reason),
         // Treat the group as Up while the cluster has not agreed on any group yet.

@@ -151,8 +151,8 @@ impl SyncThread {
     }
 
     /// Returns whether the sync thread may sleep for the longer `IDLE_INTERVAL`. It may not while
-    /// the node is busy, a member is silent, or a change is waiting to be applied by all nodes (a
-    /// fence).
+    /// the node is busy, or while a change is waiting to be applied by all nodes. On the leader,
+    /// all registered members must also be responding.
     fn may_sleep_longer(&self, status: &Status) -> bool {
         let agreed = self.sync.node().replica().peek_agreed();
         self.handle.is_idle.load(Ordering::Acquire)
@@ -292,8 +292,8 @@ impl SyncThread {
     }
 }
 
-/// Returns the other members that are registered to serve clients, which excludes witnesses. Only
-/// the leader tracks members, so a follower gets none.
+/// Returns the other members that are registered to serve clients, which excludes witnesses. The
+/// result is empty on a follower, because only the leader tracks the members' progress.
 fn registered<'a>(status: &'a Status, agreed: &Agreed) -> impl Iterator<Item = &'a PeerProgress> {
     let members = status.members.iter();
     members.filter(|it| {
@@ -310,7 +310,8 @@ fn answers(member: &PeerProgress) -> bool {
         .is_some_and(|ms| Duration::from_millis(ms) < IDLE_INTERVAL)
 }
 
-/// Returns the reason why the cluster rejects this node, or `None` if the node is accepted.
+/// Returns the reason why this node cannot take part in the cluster: it was removed, its Raft has
+/// halted, or it conflicts with another node. Returns `None` otherwise.
 fn rejection(status: &Status) -> Option<String> {
     if let Some(trouble @ (Trouble::Removed | Trouble::Halted { .. })) = &status.trouble {
         return Some(trouble.to_string());

@@ -10,8 +10,8 @@ use crate::util::listed;
 /// The maximum number of names that an error message lists.
 const MAX_LISTED: usize = 10;
 
-/// How well a group matches an imported server on the same machine. Values compare field by field,
-/// so a matching port outranks a matching name.
+/// How well a group matches an imported server, given that both refer to the same host. Values
+/// compare field by field, so a matching port outranks a matching name.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Fit {
     has_port: bool,

@@ -86,8 +86,8 @@ pub(crate) fn problems(
                 !config.peers.is_empty(),
                 pid_folder,
             ));
-            // Check read access only for the installed configuration file. A draft at another path
-            // gets its permissions when it is installed.
+            // Check read access only if this is the configuration file that the service uses. A
+            // draft at another path will get other permissions when it is installed.
             if config_path == environment.config_path && config_path.is_file() {
                 lines.extend(line(config::read_file(config_path, environment)));
             }

@@ -123,8 +123,9 @@ impl<'a> BoundPorts<'a> {
             .clone()
             .any(|it| !it.is_of_service && it.address.is_ipv4() == address.is_ipv4());
         match error.kind() {
-            // Report the port only if all sockets listed on it belong to other programs. If none is
-            // listed, an outgoing connection of the service may be using the port.
+            // Report the port only if /proc lists sockets on it, and all belong to other programs.
+            // If it lists none, an outgoing connection of the running tcpffee may be using the
+            // port.
             ErrorKind::AddrInUse if self.service.is_running() && !is_taken => {
                 let has_any = sockets.clone().next().is_some();
                 (has_any && sockets.all(|it| !it.is_of_service)).then_some(error)

@@ -23,8 +23,8 @@ pub(super) enum Service {
     /// The service is not running, and a service manager would start it. `user` is the owner of the
     /// state directory, if that exists.
     Managed { user: Option<u32> },
-    /// The service is not running, and this command was given its own file paths. `tcpffee run`
-    /// would presumably be started in the same way as this command.
+    /// The service is not running, and this `tcpffee check` was given its own file paths.
+    /// `tcpffee run` would presumably be started by the same user and in the same way.
     FromHere,
 }
 
@@ -57,8 +57,9 @@ impl Service {
         matches!(self, Service::FromHere)
     }
 
-    /// Adds to `environment` the MAC address and the key type of the running service. These
-    /// variables may be set only for the service, such as in a drop-in of its unit.
+    /// Fills in `TCPFFEE_MAC_ADDRESS` and the key type from the running service's environment,
+    /// unless `environment` sets them. They may be set only for the service, such as in a drop-in
+    /// of its unit.
     pub fn complete(&self, mut environment: Environment) -> Environment {
         let text = self
             .in_proc("environ")

@@ -22,10 +22,10 @@ use crate::util::clock::Clock;
 use crate::util::threads;
 use crate::util::watched_loops::WatchedLoops;
 
-/// How many times the event loops are probed within the watchdog's timeout.
+/// How many times the event loops are asked for a sign of life within the watchdog's timeout.
 const ROUNDS: u32 = 4;
-/// How many times per probe interval the event loops are checked while one is stuck. Frequent
-/// checks notice a recovery before the watchdog's timeout.
+/// While an event loop is stuck, the watchdog checks for its recovery this many times more often
+/// than usual. That way a recovery is noticed before systemd's timeout.
 const CHECKS_WHILE_STUCK: u32 = 8;
 /// The minimum interval between two checks of a stuck event loop.
 const MIN_CHECK_INTERVAL: Duration = Duration::from_millis(5);
@@ -124,8 +124,8 @@ fn report(service_manager: &ServiceManager, check: &Check, timeout: Duration) {
 }
 
 /// Schedules the watchdog's checks of the event loops, and compares each result with the previous
-/// one. A round begins with a probe. It ends when `interval` has passed and all loops have
-/// responded.
+/// one. A round begins when every loop is asked for a sign of life (a probe). It ends when
+/// `interval` has passed and all loops have responded.
 #[derive(Debug)]
 struct Rounds {
     interval: Duration,
@@ -134,14 +134,16 @@ struct Rounds {
     stuck: Vec<String>,
 }
 
-/// The result of checking which event loops have responded to the last probe.
+/// The result of checking which event loops have given the watchdog a sign of life in this round.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Check {
     /// The loops that are stuck now, but were not at the previous check.
     newly_stuck: Vec<String>,
-    /// The loops that have recovered since the previous check, each with the time since the probe.
+    /// The loops that have recovered since the previous check, each with the time that it took to
+    /// respond.
     recovered: Vec<(String, Duration)>,
-    /// All loops that are stuck now. If there are none, the next round of probes begins.
+    /// All loops that are stuck now. If there are none, the watchdog is fed and the next round
+    /// begins.
     all_stuck: Vec<String>,
 }
 

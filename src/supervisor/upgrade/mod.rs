@@ -26,7 +26,7 @@ mod new; // the steps of the new process, which takes over
 mod old; // the steps of the old process, which hands over
 mod parents; // detects a parent process that would not tolerate an upgrade
 mod program; // starts the installed executable as the new process
-mod reserve; // reserves threads, descriptors and memory before the commit
+mod reserve; // reserves threads and descriptors before the new process takes over
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -53,10 +53,12 @@ pub use program::{CHANNEL_VARIABLE, Program};
 /// only version 1 would not read those errors, and they would fill the sockets' buffers.
 const FORMAT: u32 = 2;
 const VERSION: &str = env!("CARGO_PKG_VERSION");
-/// How long each process of an upgrade waits for the other process's next message.
+/// The default time for which each process of an upgrade waits for the other's next message. Some
+/// steps have their own timeouts.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long the old process waits for `Ready` in a cluster, since format 2. The time is longer
-/// because the new process first loads the stick table from disk.
+/// How long the old process of a cluster node waits for `Ready`. This exceeds `ANSWER_TIMEOUT`,
+/// because the new process first loads the stick table from disk. Old processes with format 1 wait
+/// only `ANSWER_TIMEOUT`.
 const LOADING_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long to wait for the kernel to finish ending the other process, including closing all its
 /// sockets.
@@ -183,8 +185,8 @@ fn fixed_settings(
         (MOVABLE_ADDRESSES, listed(&config.movable_addresses)),
     ];
     if node.is_some() {
-        // Forbid changes to Raft's sockets. They are opened after the commit, when a failure to
-        // bind would end all connections.
+        // Forbid changes to Raft's sockets. The new process opens them after it has taken over,
+        // when a failure to bind would end all connections.
         let raft = &config.raft_sockets;
         let sockets = [
             raft.healthchecks_logs,

@@ -33,18 +33,22 @@ use crate::util::event_log::EventLog;
 use crate::util::state_file::lock_file_path;
 use crate::util::threads;
 
-/// How long the new process waits for each message of the old process before the commit. The old
-/// process may itself be waiting for its cluster.
+/// How long the new process waits for each message of the old process, until it has taken over the
+/// connections. The time is long because the old process may itself be waiting for its cluster.
 const PREPARE_TIMEOUT: Duration = Duration::from_secs(30);
-/// The extra wait for host names that an older version has resolved but sent no addresses for. The
-/// resolver tries the second name server after 5 s, and the old process times out after 10 s.
+/// How much longer the new process waits for DNS after `FIRST_LOOKUP_TIMEOUT`, if a host name that
+/// the old process had resolved still has no address. This happens only if the old process is too
+/// old to send its addresses.
+///
+/// The wait lets the resolver try the second name server, which it does after 5 s. It cannot be
+/// much longer, because the old process times out after 10 s.
 const SLOW_LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 /// The deadline for checking the Raft stores, measured from the first exchange with the old
-/// process. The upgrade then continues unchecked, so that large stores or a slow disk cannot make
-/// every upgrade time out.
+/// process. If the check is unfinished by then, the upgrade continues without it. Otherwise large
+/// stores or a slow disk could make every upgrade time out.
 const STORES_TIMEOUT: Duration = Duration::from_secs(4);
-/// The time that the new process sets aside for opening listeners and starting threads, after
-/// loading the stick table and before `Ready` is due.
+/// The time that the new process needs after loading the stick table, to open listeners and start
+/// threads. It stops waiting for the table this long before the old process would time out.
 const AFTER_LOADING: Duration = Duration::from_secs(4);
 /// How long an upgraded node may take to find the leader and apply the Raft log.
 const REJOIN_TIMEOUT: Duration = Duration::from_secs(20);
@@ -52,7 +56,8 @@ const REJOIN_TIMEOUT: Duration = Duration::from_secs(20);
 /// The reason why the new process of an upgrade cannot take over from the old process.
 #[derive(Debug, thiserror::Error)]
 pub enum TakeOverError {
-    /// The old process has ended, or has sent data that cannot be used.
+    /// Communication with the old process has failed, or the system lacks a resource that the new
+    /// process needs, such as threads or memory.
     #[error("cannot take over from the running process: {0}")]
     Channel(#[from] io::Error),
     /// The new configuration changes settings that only a restart can change. The string lists
@@ -63,7 +68,8 @@ pub enum TakeOverError {
     /// for it. Clients would lose that server.
     #[error("{0} cannot be looked up now; try again when the name server answers")]
     Unresolved(String),
-    /// The new process could not rejoin the cluster. The string is the reason.
+    /// The new process would be unable to rejoin the cluster, because of its configuration or its
+    /// Raft stores. The string is the reason.
     #[error("{0}")]
     Cluster(String),
     /// This path cannot be written, so the new process would fail after it had taken the
@@ -91,7 +97,8 @@ pub struct OldProcess {
     about: Process,
     attached: Incoming,
     greeted: Instant,
-    /// Makes this new process the OOM killer's first choice until the upgrade is committed.
+    /// Makes this new process the OOM killer's first choice until it has taken over the
+    /// connections.
     oom_victim: Option<OomVictim>,
 }
 
@@ -186,8 +193,9 @@ impl OldProcess {
         missing().map_or(Ok(()), |host| Err(TakeOverError::Unresolved(host.clone())))
     }
 
-    /// Checks that this process can serve all clients of the old process. It needs the same fixed
-    /// settings, usable state files, and enough file descriptors.
+    /// Checks that this process can serve all clients of the old process. The settings that need a
+    /// restart must be unchanged, the state files usable, and the limit on file descriptors high
+    /// enough.
     pub(in crate::supervisor) fn check(
         &self,
         config: &ProcessSettings,
@@ -277,8 +285,8 @@ impl OldProcess {
         self.greeted + patience - AFTER_LOADING
     }
 
-    /// Reserves the threads and descriptors that this process needs after the commit, and tests
-    /// that there is enough memory.
+    /// Reserves the threads and descriptors that this process needs after it has taken over the
+    /// connections. In a cluster, also tests that there is enough memory.
     pub(in crate::supervisor) fn reserve(
         &self,
         config: &ProcessSettings,
@@ -286,8 +294,8 @@ impl OldProcess {
         Ok(Reserve::take(config, self.about.pid)?)
     }
 
-    /// Receives the sessions from the old process, waits for the commit, and then lets `proxy`
-    /// relay them.
+    /// Receives the sessions from the old process, waits for its `Commit` message, and then lets
+    /// `proxy` relay them.
     pub(in crate::supervisor) fn take_connections(
         &mut self,
         proxy: &Proxy,
@@ -341,7 +349,8 @@ impl OldProcess {
             Ok((FromOld::Commit, _)) => Ok(()),
             Ok(_) => Err(out_of_order()),
             // Take over without `Commit` if the old process has died. The copied sessions are still
-            // current, because the old process kills this process before it resumes relaying.
+            // current: had the old process resumed relaying, it would have killed this process
+            // first.
             Err(error) if is_closed(&error) && self.process.ends_within(EXIT_TIMEOUT) => Ok(()),
             Err(error) => Err(error.into()),
         }
@@ -389,7 +398,7 @@ impl OldProcess {
 }
 
 /// Checks that the stick table's lock file and, in a cluster, the Raft folder can be written. The
-/// new process needs both after the commit.
+/// new process needs both after it has taken over the connections.
 fn check_writable(environment: &Environment, is_clustered: bool) -> Result<(), TakeOverError> {
     /// The size of the trial file in the Raft folder. It exceeds the amount that Raft writes when
     /// it starts.

@@ -31,15 +31,15 @@ use crate::util::event_log::EventKind;
 
 /// How long the old process waits for the new process while the connections are paused.
 const PAUSED_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long the new process may take to start its remaining parts after the commit. It may have to
-/// read large Raft logs.
+/// How long the new process may take to start its remaining parts after it has taken over the
+/// connections. It may have to read large Raft logs.
 const START_TIMEOUT: Duration = Duration::from_secs(40);
 /// How long the old process waits, after an upgrade, for clients that are still connected to its
 /// control socket to send their commands.
 const LAST_ORDERS_TIMEOUT: Duration = Duration::from_secs(5);
 const LAST_ORDERS_POLL: Duration = Duration::from_millis(5);
 
-/// An upgrade that has passed its commit, so the new process owns the connections.
+/// An upgrade in which `Commit` has been sent, so the new process owns the connections.
 pub(in crate::supervisor) struct Committed {
     channel: Arc<Channel>,
     new: OtherProcess,
@@ -76,10 +76,10 @@ impl From<io::Error> for Failure {
     }
 }
 
-/// The old process's steps of an upgrade up to the commit.
+/// The old process's steps of an upgrade, until the new process owns the connections.
 impl Supervisor {
-    /// Starts a new process, and hands the connections over to it. Returns `Break` once the upgrade
-    /// is committed. On failure, sends the reasons to `reply`, and this process keeps running.
+    /// Starts a new process, and hands the connections over to it. Returns `Break` once the new
+    /// process owns them. On failure, sends the reasons to `reply`, and this process keeps running.
     pub(in crate::supervisor) fn upgrade(&self, reply: Reply) -> ControlFlow<Ending> {
         let failure = match self.try_upgrade() {
             Ok(committed) => return ControlFlow::Break(Ending::Upgrade(committed, reply)),
@@ -158,8 +158,9 @@ impl Supervisor {
         })
     }
 
-    /// Sends all state to the new process, and commits the upgrade. Returns the number of
-    /// connections, and the time at which they were paused, in ms since boot.
+    /// Sends all state to the new process, and then `Commit`, which makes it the owner of the
+    /// connections. Returns the number of connections, and the time at which they were paused, in
+    /// ms since boot.
     fn transfer(&self, channel: &Arc<Channel>) -> Result<(usize, u64), Failure> {
         if self.mode.cluster().is_some() {
             channel.set_timeout(LOADING_TIMEOUT)?;
@@ -238,10 +239,10 @@ impl Supervisor {
     }
 }
 
-/// The old process's steps of an upgrade after the commit.
+/// The old process's steps of an upgrade, once the new process owns the connections.
 impl Supervisor {
-    /// Stops all parts of the old process after an upgrade's commit, so that the new process can
-    /// start its own. Returns the exit code.
+    /// Stops all parts of the old process once the new process owns the connections, so that the
+    /// new process can start its own parts. Returns the exit code.
     pub(in crate::supervisor) fn retire(
         mut self,
         upgrade: Committed,
@@ -318,8 +319,9 @@ fn await_start(channel: &Channel, released: &FromOld) -> Result<u64, Failure> {
     }
 }
 
-/// Keeps the old process alive until the new process has stopped. While systemd stops a service, it
-/// accepts no new main process, and would kill the new process as soon as the old one exits.
+/// Keeps the old process alive until the new process has stopped. Call this if a stop signal
+/// arrived during the upgrade. While systemd stops a service, it accepts no new main process, and
+/// would kill the new process as soon as the old one exits.
 fn await_stop(new: &OtherProcess, service_manager: &ServiceManager, shutdown_grace: Duration) {
     let limit = shutdown_grace + STEP_TIMEOUT;
     service_manager.set_main(true);

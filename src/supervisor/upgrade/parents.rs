@@ -24,7 +24,8 @@ const INIT_SYSTEMS: &str = "init systemd openrc-init runit";
 /// The maximum number of nested wrapper processes that the search for a waiting parent follows.
 const MAX_WRAPPERS: usize = 16;
 
-/// Returns the reason why this process cannot be replaced by an upgrade, or `None` if it can.
+/// Returns the reason why an upgrade would end the service, such as a parent that waits for this
+/// process. Returns `None` if there is no such obstacle.
 pub(super) fn why_irreplaceable() -> Option<String> {
     if std::process::id() == 1 {
         return Some("tcpffee is process 1 of a container, which would end with it".to_owned());
@@ -111,8 +112,8 @@ impl Process {
         self.watches_children || self.file("wchan") == "do_wait"
     }
 
-    /// Returns whether this process's name, or the name of its executable (such as an interpreter),
-    /// is in the space-separated `names`.
+    /// Returns whether the name of the process that `self` describes, or of its executable, is in
+    /// the space-separated `names`. A suffix such as `-static` is ignored.
     fn is_one_of(&self, names: &str) -> bool {
         let command = self.command();
         let program = command.first().map_or("", |path| file_name(path));
@@ -124,8 +125,8 @@ impl Process {
         })
     }
 
-    /// Returns whether systemd started this process as the main process of a unit without
-    /// `NOTIFY_SOCKET`. Such a unit cannot switch to another main process.
+    /// Returns whether systemd started the process that `self` describes as the main process of a
+    /// unit without `NOTIFY_SOCKET`. Such a unit cannot switch to another main process.
     fn is_fixed_main_process(&self) -> bool {
         env::var("SYSTEMD_EXEC_PID") == Ok(self.pid.to_string())
             && env::var_os("NOTIFY_SOCKET").is_none()
@@ -137,8 +138,8 @@ impl Process {
             .contains(&format!("\nTracerPid:\t{}\n", self.pid))
     }
 
-    /// Returns whether `child` is the newest child of this process, ignoring later children that
-    /// read `child`'s output through a pipe.
+    /// Returns whether `child` is the newest child of `self`. Later children do not count if they
+    /// read `child`'s output through a pipe, as in `tcpffee run | tee`.
     fn started_last(&self, child: &Process) -> bool {
         let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
         let all = entries.filter_map(|entry| Process::read(entry.file_name().to_str()?));
@@ -151,7 +152,7 @@ impl Process {
             })
     }
 
-    /// Returns whether this process's arguments end with the command line of `child`, as in
+    /// Returns whether the arguments of `self` end with the command line of `child`, as in
     /// `timeout 60 tcpffee run`.
     fn has_command_of(&self, child: &Process) -> bool {
         let (own, command) = (self.command(), child.command());
@@ -169,8 +170,8 @@ impl Process {
         target.to_str()?.starts_with("pipe:").then_some(target)
     }
 
-    /// Returns the content of the file `name` in this process's /proc folder, or an empty string if
-    /// it cannot be read.
+    /// Returns the content of `/proc/<pid>/<name>` for the process that `self` describes, or an
+    /// empty string if it cannot be read.
     fn file(&self, name: &str) -> String {
         fs::read_to_string(format!("/proc/{}/{name}", self.pid)).unwrap_or_default()
     }

@@ -53,9 +53,9 @@ impl Program {
     /// Starts the executable with this process's arguments and environment. Returns the channel to
     /// the new process, and a handle to that process unless it has already exited.
     ///
-    /// An intermediate child forks the new process and exits at once, so that the service manager
-    /// becomes the parent. At a stop, systemd does not wait for a main process that was not its
-    /// child when `MAINPID` named it.
+    /// An intermediate child forks the new process and exits at once, so that systemd adopts the
+    /// new process. Otherwise systemd would not wait for that process at a stop: it waits only if
+    /// the process was already its child when `MAINPID` named it.
     pub(super) fn start(&self) -> io::Result<(Channel, Option<OtherProcess>)> {
         let (ours, theirs) = UnixStream::pair()?;
         let (mut pid_reader, pid_writer) = io::pipe()?;

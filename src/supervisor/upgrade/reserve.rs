@@ -1,5 +1,5 @@
-//! Reserves the resources that the new process of an upgrade needs after the commit. They are
-//! acquired before the commit, when a failure is still harmless.
+//! Reserves the resources that the new process of an upgrade needs after it has taken over the
+//! connections. They are acquired beforehand, when a failure is still harmless.
 
 use std::os::fd::{AsFd, OwnedFd};
 use std::{fs, io};
@@ -8,20 +8,20 @@ use crate::cluster;
 use crate::config::ProcessSettings;
 use crate::util::threads::{self, Reservation};
 
-/// The number of threads that every node starts after an upgrade's commit: the watchdog, and the
-/// scheduler of the health checks.
+/// The number of threads that the new process of an upgrade always starts after taking over the
+/// connections: the watchdog, and the scheduler of the health checks.
 const COMMON_THREADS: usize = 2;
 /// The number of threads that a standalone node starts to save its stick table.
 const STANDALONE_THREADS: usize = 2;
-/// The number of file descriptors that every node needs after an upgrade's commit. They are for two
-/// locks, a journal, a saved table and its folder, a health check, and one client each of the
-/// control socket and the statistics server.
+/// The number of file descriptors that the new process of an upgrade always needs after taking over
+/// the connections. They are for two locks, a journal, a saved table and its folder, a health
+/// check, and one client each of the control socket and the statistics server.
 const COMMON_DESCRIPTORS: usize = 8;
 
 const OOM_SCORE: &str = "/proc/self/oom_score_adj";
 
-/// The threads and file descriptors that are reserved for the parts that start after an upgrade's
-/// commit.
+/// The threads and file descriptors that the new process of an upgrade reserves for the parts that
+/// start after it has taken over the connections.
 pub(in crate::supervisor) struct Reserve {
     _threads: Reservation,
     descriptors: Vec<OwnedFd>,
@@ -43,7 +43,7 @@ impl Reserve {
         })
     }
 
-    /// Closes the placeholder descriptors, so that the parts that start after the commit can open
+    /// Closes the placeholder descriptors, so that the remaining parts of the new process can open
     /// their files and sockets.
     pub fn release_descriptors(&mut self) {
         self.descriptors.clear();
@@ -51,8 +51,8 @@ impl Reserve {
 }
 
 /// Tests that there is enough memory, by briefly growing this process to the size of the old
-/// process. A cluster node may still have to load its stick table after the commit, so it is better
-/// to fail or be killed now.
+/// process. A cluster node may still have to load its stick table after taking over the
+/// connections, so it is better to fail or be killed now.
 fn try_memory_of(old_pid: u32) -> io::Result<()> {
     let old = allocated_bytes(&old_pid.to_string()).unwrap_or(0);
     let bytes = old.saturating_sub(allocated_bytes("self").unwrap_or(0));
@@ -77,7 +77,7 @@ fn allocated_bytes(process: &str) -> Option<usize> {
 }
 
 /// Marks this process as the OOM killer's first choice. During an upgrade, the process without the
-/// connections is marked: the new process until the commit, and the old process after it.
+/// connections is marked: first the new process, and after the hand-over the old process.
 #[derive(Debug)]
 pub(super) struct OomVictim {
     score_before: String,

@@ -1,4 +1,4 @@
-//! Tests of the watchdog's probes and the event loops' responses, without a service manager.
+//! Tests of how the watchdog detects stuck event loops, without a service manager.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
