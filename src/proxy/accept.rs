@@ -271,8 +271,8 @@ impl Listeners {
         Ok(())
     }
 
-    /// Makes the listeners of `movable_addresses` drop new SYNs if `holds_back` is true, and accept
-    /// them again if it is false.
+    /// Makes the listeners of `movable_addresses` and of wildcard addresses drop new SYNs if
+    /// `holds_back` is true. With false, they accept handshakes again.
     pub fn hold_back_handshakes(&self, cx: &Context, holds_back: bool) -> io::Result<()> {
         let open = self
             .list
@@ -331,8 +331,8 @@ impl Listeners {
     fn leave_queued(&mut self, cx: &Context, service: &Service, full: Full) {
         self.has_left_queued = true;
         if full == Full::Process && cx.generation.config.has_several_services() {
-            // Retry soon: by then, connections of a larger service may have waited for a server
-            // long enough to be evicted.
+            // Retry soon. By then, a service with more connections may have one that has waited for
+            // its server long enough to be evicted.
             self.retry_at
                 .get_or_insert(cx.now + shares::SEARCH_INTERVAL);
         }

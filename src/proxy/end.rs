@@ -22,8 +22,7 @@ macro_rules! reasons {
                 }
             }
 
-            /// Returns a sentence that explains the reason, for the log line of a connection that
-            /// is reset.
+            /// Returns a sentence that explains the reason, for log lines and `tcpffee explain`.
             pub fn explanation(self) -> &'static str {
                 match self {
                     $(End::$reason => $explanation,)*

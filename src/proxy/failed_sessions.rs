@@ -33,7 +33,8 @@ pub(crate) struct FailedSession {
     pub client: SocketAddr,
     pub key: Key,
     pub port: Port,
-    /// The label of the group that the session was last assigned to, if any.
+    /// The number and name of the group that the session was last assigned to, as text such as
+    /// `1 (birch)`. `None` if the session had no group.
     pub group: Option<String>,
     pub target: Option<Endpoint>,
     pub end: End,

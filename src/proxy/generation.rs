@@ -1,5 +1,5 @@
 //! A generation is one immutable version of the configuration, with its services and groups. Each
-//! reload creates a new generation.
+//! reload creates a new generation, and so does a change of the addresses that DNS returns.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -33,11 +33,14 @@ pub(crate) struct Generation {
     pub groups: Groups,
     /// The services, in the same order as `config.services`.
     pub services: Vec<Arc<Service>>,
-    /// The cached result of [`ProcessSettings::service_keys`], because a cluster needs it several
-    /// times a second.
+    /// For each named sticky service, a hash of the settings that determine its clients' keys
+    /// ([`ProcessSettings::service_keys`]). It is cached because a cluster needs it several times a
+    /// second.
     pub service_keys: Vec<(ServiceId, u64)>,
-    /// For each group, its label and the identity hash that its drain and disable orders are stored
-    /// under. They are computed on first use, because only a cluster needs them.
+    /// For each group, two values that are computed on first use, because only a cluster needs
+    /// them:
+    /// - the [`Label`] by which other nodes recognise the group;
+    /// - the hash under which an operator's drain or disable order for the group is stored.
     labels: OnceLock<Vec<(Label, u64)>>,
 }
 
@@ -101,8 +104,8 @@ impl Generation {
         }
     }
 
-    /// Builds a new generation for the same groups. The groups keep their health status and their
-    /// drain and disable orders.
+    /// Builds a new generation for the same groups. Each group keeps its health status, and stays
+    /// drained or disabled if an operator has ordered that.
     pub fn rebuilt(
         &self,
         number: u64,
@@ -128,15 +131,15 @@ impl Generation {
         self.groups.iter().zip(labels)
     }
 
-    /// Returns each group's stick id and label. The nodes of a cluster match their groups by these
-    /// labels.
+    /// Returns each group's stick id and [`Label`] (the group's number, and hashes of its name and
+    /// targets). The nodes of a cluster use the labels to recognise each other's groups.
     pub fn labels(&self) -> impl Iterator<Item = (StickId, Label)> {
         self.described_groups()
             .map(|(group, it)| (group.stick_id, it.0))
     }
 
-    /// Returns each group with the identity hash under which a cluster stores the group's drain and
-    /// disable orders.
+    /// Returns each group with a hash that identifies it, usually by its name or targets. A cluster
+    /// stores an operator's drain or disable order for the group under this hash.
     pub fn identified_groups(&self) -> impl Iterator<Item = (&Group, u64)> {
         self.described_groups().map(|(group, it)| (group, it.1))
     }
@@ -168,7 +171,7 @@ impl Generation {
             .ok()
     }
 
-    /// Lists the listened ports for which no Up group has a target. For each affected service,
+    /// Lists the listening ports for which no Up group has a target. For each affected service,
     /// returns the ports as text (`21, udp/53` or `5432 of service db`) and the number of ports.
     pub fn unserved(&self) -> Vec<(String, usize)> {
         let of_service = |service: &Arc<ServiceSettings>| {

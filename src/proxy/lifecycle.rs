@@ -382,8 +382,8 @@ impl Proxy {
         self.publish(&old, generation);
     }
 
-    /// Applies a configuration that differs from the current one only in its discovered groups.
-    /// Drain and disable orders stay in effect.
+    /// Applies a configuration that differs from the current one only in the groups found through
+    /// DNS (`discover`). Groups that an operator has drained or disabled stay that way.
     pub(crate) fn change_groups(
         &mut self,
         config: ProcessSettings,
@@ -500,15 +500,16 @@ impl Proxy {
         }
     }
 
-    /// Closes all listeners. Clients that are queued already are still served.
+    /// Closes all TCP listeners, but still serves the clients in their accept queues. UDP ports
+    /// start no new sessions, and close when their last session has ended.
     pub fn stop_accepting(&self) {
         self.shared.is_accepting.store(false, Ordering::Relaxed);
         self.close_listeners(&self.in_force().config.listen_addresses(Protocol::Tcp));
         self.set_udp_ports(Vec::new());
     }
 
-    /// Resets all connections with the reason `end`, during shutdown. From then on, freed slots are
-    /// no longer passed to waiting connections.
+    /// Resets all connections with the reason `end`, during shutdown. From then on, connections
+    /// that are queued at a group's `max_connections` no longer start to connect.
     pub fn cut_all(&self, end: End) {
         self.shared.is_resetting_all.store(true, Ordering::SeqCst);
         for worker in &self.shared.workers {

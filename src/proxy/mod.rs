@@ -13,8 +13,8 @@
 //! 1. `accept`: a listener accepts a new client.
 //! 2. `admit`: reads the PROXY protocol header, if any, and checks that the client may connect.
 //! 3. `route`: the stick table chooses the group by the client's key.
-//! 4. `slots`: the session takes a slot of the group. If the group has reached `max_connections`,
-//!    the session waits.
+//! 4. `slots`: the session takes a connection slot, which is one place within the group's
+//!    `max_connections`. If none is free, the session waits.
 //! 5. `connect`: connects to the group's target for the port. If that fails, `failover` chooses
 //!    another address, another group, or a retry.
 //! 6. `relay`: moves bytes in both directions, as long as `guard` allows it.

@@ -64,7 +64,7 @@ impl Service {
     }
 
     /// Returns the number of the service's UDP sessions that have had only one exchange with their
-    /// server. Such sessions are evicted first at a limit.
+    /// server. They are probably finished, so they may be evicted at a limit.
     pub fn udp_finished(&self) -> usize {
         self.udp_sessions(Rank::Answered)
     }

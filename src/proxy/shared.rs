@@ -55,11 +55,11 @@ pub struct Shared {
     pub is_resetting_all: AtomicBool,
 }
 
-/// Methods that manage the slots of groups with `max_connections`.
+/// Methods that manage connection slots. A slot is one place within a group's `max_connections`.
 impl Shared {
     /// Applies the `max_connections` of each group in a new configuration. Call this before the
-    /// configuration is published: as soon as a worker sees the new configuration, it takes slots
-    /// for its existing connections and for every new connect.
+    /// configuration is published, because a worker that sees the new configuration at once counts
+    /// its existing and new connections against these limits.
     pub fn set_slot_limits(&self, generation: &Generation) {
         let limited = generation.groups.iter();
         for group in limited.filter(|group| group.max_connections.is_some()) {
@@ -91,7 +91,8 @@ impl Shared {
         self.workers[waiter.worker].send(Message::Slot(id, Arc::clone(group)));
     }
 
-    /// Releases a slot of the group. If sessions are queued, the slot passes to the first of them.
+    /// Frees one connection slot within the group's `max_connections`. If sessions are queued for a
+    /// slot, the first of them gets it.
     pub fn release_slot(&self, group: &Arc<GroupCounters>) {
         if let Some(next) = group.slots.release() {
             self.pass_slot(next, group);

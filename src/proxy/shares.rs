@@ -25,8 +25,8 @@ use super::worker::{Context, Sessions};
 use crate::config::{ProcessSettings, ServiceId};
 use crate::util::clock::Millis;
 
-/// A small service may exceed `max_connections` by `max_connections / EXCESS_PART`, but at least by
-/// `MIN_EXCESS`.
+/// At `max_connections`, a service that has fewer connections than another service may exceed the
+/// limit. It may do so by up to `max_connections / EXCESS_PART` or `MIN_EXCESS`, whichever is more.
 const EXCESS_PART: usize = 8;
 const MIN_EXCESS: usize = 16;
 /// A service is considered large if it has more than `max_connections / LARGE_PART` connections.
@@ -95,16 +95,17 @@ pub struct Shares {
     /// The eviction requests that this worker could not fulfil itself. They are sent to the other
     /// workers at the end of the event loop's turn.
     demands: Vec<Demand>,
-    /// For each service, the time of the last search for connections that wait for a server, and
-    /// the connections found, oldest last.
+    /// For each service, the result of the last search for connections that still wait for a
+    /// server. An entry has the time of the search and the connections, with the oldest at the end.
     waiting: BTreeMap<ServiceId, (Millis, Vec<SessionId>)>,
     /// For each service whose new connections are blocked by the process's `max_connections`, the
     /// time when the blocking began.
     held_up_since: BTreeMap<ServiceId, Millis>,
 }
 
-/// Returns the effective `max_connections`, and the number of connections by which a small service
-/// may exceed it. `possible` is the number of connections that the descriptor limit allows.
+/// Returns the effective `max_connections`, and the number of connections by which it may be
+/// exceeded to admit clients of a less busy service. `possible` is the number of connections that
+/// the descriptor limit allows.
 pub fn max_and_excess(config: &ProcessSettings, possible: usize) -> (usize, usize) {
     let is_shared = config.has_several_services();
     let default = if is_shared {
@@ -126,9 +127,9 @@ pub fn max_and_excess(config: &ProcessSettings, possible: usize) -> (usize, usiz
     (max, if is_shared { excess } else { 0 })
 }
 
-/// Finds the other service that uses the most of `resource`, and returns its usage and id. Returns
-/// `None` unless that service would still use more than `own` after `own` has taken one more. If
-/// `own` uses nothing, any usage is enough.
+/// Returns the usage and id of the service that uses the most of `resource`, other than `own`.
+/// Returns `None` unless that service uses at least two more than `own`. If `own` uses nothing, one
+/// more is enough.
 fn larger_service(cx: &Context, own: &Service, resource: Resource) -> Option<(usize, ServiceId)> {
     let others = cx
         .generation
@@ -142,12 +143,12 @@ fn larger_service(cx: &Context, own: &Service, resource: Resource) -> Option<(us
     largest.filter(|&(most, _)| most > used + usize::from(used > 0))
 }
 
-/// Evicts a session of the largest service, because `own` needs a resource that has reached its
-/// limit. If this worker has no suitable session, it requests the eviction from the other workers
-/// later.
+/// Evicts a session of the service that uses the most of `resource`, because the service `own`
+/// needs this resource and its limit is reached. If this worker has no suitable session, it
+/// requests the eviction from the other workers later.
 ///
-/// Returns how much the largest service uses, or `None` if no service is sufficiently larger than
-/// `own`.
+/// Returns how much that service uses. Returns `None`, and evicts nothing, if no service uses
+/// clearly more than `own`.
 pub fn evict_from_largest(
     sessions: &mut Sessions,
     cx: &mut Context,
@@ -168,8 +169,8 @@ pub fn evict_from_largest(
 }
 
 /// Counts a new connection or UDP session towards `max_connections` and `max_service_connections`.
-/// At `max_connections`, a small service may take room from a larger one. The error names the limit
-/// that is reached.
+/// At `max_connections`, `service` may take room from a service that has more connections. The
+/// error names the limit that is reached.
 pub fn enter(sessions: &mut Sessions, cx: &mut Context, service: &Service) -> Result<(), Full> {
     let entered = cx.shared.connections.enter(cx.index, service, 0);
     if entered != Err(Full::Process) {
@@ -190,9 +191,10 @@ pub fn enter(sessions: &mut Sessions, cx: &mut Context, service: &Service) -> Re
     cx.shared.connections.enter(cx.index, service, beyond)
 }
 
-/// Counts a new TCP connection like [`enter`]. At a limit, it also evicts a finished UDP session of
-/// the same service. If a larger service should lose a session instead, that eviction gets
-/// `EVICTION_WAIT` to happen first.
+/// Counts a new TCP connection like [`enter`]. At a limit, it also makes room by evicting one of
+/// the same service's UDP sessions that is probably finished. If another service has more
+/// connections, that service should lose a session instead. This function then waits up to
+/// `EVICTION_WAIT` for that to happen, and returns the error meanwhile.
 pub fn enter_tcp(sessions: &mut Sessions, cx: &mut Context, service: &Service) -> Result<(), Full> {
     let id = service.config.id;
     let Err(full) = enter(sessions, cx, service) else {
@@ -214,9 +216,12 @@ pub fn enter_tcp(sessions: &mut Sessions, cx: &mut Context, service: &Service) -
     Err(full)
 }
 
-/// Evicts a finished UDP session or a waiting connection of any large service other than `own`,
-/// provided that `own` has no waiting connection itself. This is the fallback if the largest
-/// service has only connected clients. Returns whether a session was evicted.
+/// Evicts a session of any other service that has more than `max_connections / LARGE_PART`
+/// connections. This is the fallback if the service with the most connections has none that can be
+/// evicted. Returns whether a session was evicted.
+///
+/// The evicted session is a UDP session that is probably finished, or a connection that still waits
+/// for its server. Nothing is evicted if `own` has such a waiting connection itself.
 fn evict_from_large_service(sessions: &mut Sessions, cx: &mut Context, own: ServiceId) -> bool {
     let (generation, large) = (
         Rc::clone(&cx.generation),
@@ -241,8 +246,8 @@ pub fn ask_other_workers(cx: &mut Context) {
     }
 }
 
-/// Handles an eviction request from another worker: evicts sessions of the named service until the
-/// usage is within the limit.
+/// Handles an eviction request from another worker: evicts up to `MAX_ENDED` sessions of the named
+/// service, until the usage is within the limit.
 pub fn evict_on_demand(sessions: &mut Sessions, cx: &mut Context, demand: Demand) {
     let generation = Rc::clone(&cx.generation);
     let Some(service) = generation.service(demand.service) else {

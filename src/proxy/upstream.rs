@@ -55,9 +55,9 @@ impl<'g> Upstream<'g> {
             .is_none_or(|client| client.in_family_of(address).is_some())
     }
 
-    /// Plans the first connect of a session. If the client has open connections to the target's
-    /// host name, their address is chosen. Otherwise the target's usual first address is chosen.
-    /// Returns `None` if the client can use none of the addresses.
+    /// Plans the first connect of a session. If the target is a host name and the client already
+    /// has connections to one of its addresses, that address is chosen. Otherwise the target's
+    /// preferred address is chosen. Returns `None` if the client can use none of the addresses.
     pub fn first_attempt(&self, client: IpAddr, deadline: Millis) -> Option<Attempt> {
         let common = self.target.first(|address| self.suits(address))?;
         let in_use = self.target.session_of(client);
@@ -69,8 +69,9 @@ impl<'g> Upstream<'g> {
             .filter(|&&other| other != address && self.suits(other))
             .count();
         let (addresses, affinity) = match in_use {
-            // Allow one extra try: before the session moves to another address, it may probe the
-            // port of the client's first connection.
+            // Allow one extra try, for a test whether the server is dead. If the connect fails, the
+            // session may first connect to the server port that the client's first connection used.
+            // It goes to another address only if that fails too.
             Some(_) if others > 0 => (others + 2, Affinity::Bound),
             _ => (others + 1, Affinity::None),
         };
@@ -118,8 +119,9 @@ impl<'g> Upstream<'g> {
     }
 
     /// Registers the session with [`Target::claim`], so that the client's next connections to the
-    /// host name go to the same address. A UDP session registers the port `NO_PROBE`. If the client
-    /// already has connections at another address, that address is returned as the error.
+    /// target's host name also go to `address`. For a UDP session, `NO_PROBE` is stored instead of
+    /// the port. If the client already has connections to another address of the host name, that
+    /// address is returned as the error.
     pub fn claim(
         &self,
         client: IpAddr,

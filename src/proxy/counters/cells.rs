@@ -32,7 +32,7 @@ pub const MAX_GROUPS: usize = 4_096;
 /// have this port.
 pub const OTHER_PORT: Port = Port::Tcp(0);
 
-/// The connection counts of one listened port.
+/// The connection counts of one listening port.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PortTraffic {
     /// The number of open connections, including those that have not reached a target yet.

@@ -29,8 +29,8 @@ pub struct Totals {
     pub accepted: u64,
     /// How often accepting paused because descriptors or memory ran out.
     pub accept_pauses: u64,
-    /// The number of connections whose first message did not arrive within `first_message_timeout`,
-    /// so that only their address could be used as the key.
+    /// The number of connections whose first message did not arrive within `first_message_timeout`.
+    /// Such a client is identified by its address alone, or is refused under `strict_clients`.
     pub slice_timeouts: u64,
     /// The number of connects that failed because of the target, not because of this host.
     pub connect_failures: u64,

@@ -27,9 +27,9 @@ const RETRY_PAUSE: (Duration, Duration) = (Duration::from_millis(100), Duration:
 /// The maximum jitter that is added to the pause before a UDP session retries.
 const RETRY_SPREAD_MS: u64 = 128;
 
-/// The placeholder that is stored instead of the port of a client's first connection to a server,
-/// if that connection is a UDP session. It means that no TCP connect can test whether the server is
-/// alive.
+/// The port number that is recorded for a client's first connection to a server if that connection
+/// is a UDP session. It means that no TCP port is known at which a connect could test whether the
+/// server is alive.
 pub const NO_PROBE: u16 = 0;
 
 /// The progress of a session's connect to one target, whose addresses are tried one after another.
@@ -60,19 +60,19 @@ pub enum Affinity {
     /// The client has open connections at the current address. The new connection uses another
     /// address only if that server is dead.
     Bound,
-    /// The server refused the session's port with this error. The session now connects to the port
-    /// of the client's first connection, to test whether the server is dead.
+    /// The connect to the session's own port failed with this error. To test whether the server is
+    /// dead, the session now connects to the server port that the client's first connection used.
     Probing(Errno),
-    /// The server at this address is dead, so the client's connections there no longer restrict the
-    /// choice.
+    /// The server at this address is dead. The new connection may therefore use another address,
+    /// although the client still has connections to this one.
     Released(IpAddr),
 }
 
-/// The state of repeated connects to a refusing server, for a client that may not move to another
-/// group.
+/// The state of repeated connects to a server that does not accept them, for a client that may not
+/// move to another group.
 #[derive(Clone, Copy, Debug)]
 pub struct Retry {
-    /// The group whose server refused the latest connect.
+    /// The group whose server did not accept the latest connect.
     pub group: StickId,
     /// When the first connect failed.
     pub since: Millis,
@@ -80,7 +80,7 @@ pub struct Retry {
     pub until: Millis,
 }
 
-/// The facts that decide which address a session tries after a failed connect.
+/// The information from which a session chooses the next target address after a failed connect.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Addresses {
     /// The target's next address after the failed one, skipping the dead server in
@@ -88,8 +88,8 @@ pub struct Addresses {
     pub next: Option<SocketAddr>,
     /// The target's preferred address among those with a different IP address than the failed one.
     pub elsewhere: Option<SocketAddr>,
-    /// The address at which the client has open connections, with the port of the client's first
-    /// connection.
+    /// The server address to which the client already has open connections. Its port is the server
+    /// port that the first of these connections used.
     pub in_use: Option<SocketAddr>,
     /// Whether a connect of this session can test that a server is alive. This is true for TCP and
     /// false for UDP.
@@ -190,8 +190,8 @@ impl Attempt {
             (Affinity::Bound | Affinity::Probing(_), Fault::Target(error)) => {
                 let elsewhere = known.elsewhere?;
                 if let Some(open) = known.in_use.filter(|open| open.ip() == failed.ip()) {
-                    // If the server cannot be probed, keep the client at this address as long as it
-                    // has any session open there.
+                    // If no TCP connect can test whether the server is dead, keep the client at
+                    // this address as long as it has any session open there.
                     if !known.can_probe || open.port() == NO_PROBE {
                         return None;
                     }
@@ -251,8 +251,8 @@ impl Retry {
     /// Returns the time of the next retry, or `None` if the deadline is too close or a retry cannot
     /// succeed.
     ///
-    /// `spread_by` seeds a jitter for UDP sessions. Without it, the sessions of a new client would
-    /// retry together, and each would prevent the others from moving to another group.
+    /// `spread_by` seeds a jitter for UDP sessions. A new client can move to another group only
+    /// while just one session uses its stick, so its sessions must not all retry at once.
     pub fn next_try(&self, end: End, spread_by: Option<u16>, now: Millis) -> Option<Millis> {
         // Leave the last retry at least as much time before the deadline as the shortest pause.
         let (least, most) = RETRY_PAUSE;

@@ -18,7 +18,8 @@ use crate::util::clock::{Millis, in_ms};
 /// How long a new session waits for an ICMP error about its first datagram. If none arrives in this
 /// time, the server is assumed to accept the datagrams.
 pub const TRIAL: Duration = Duration::from_millis(250);
-/// How much longer than usual a session waits for an answer before the answer is considered late.
+/// An answer is considered late if it takes this much longer than the session's answers usually do.
+/// This is also how long an answer is taken as a sign that the server is alive.
 const PATIENCE: Duration = Duration::from_secs(2);
 /// The shortest and longest interval at which a client typically repeats an unanswered request.
 /// Datagrams that are further apart are treated as keep-alives.
@@ -48,8 +49,9 @@ pub struct Exchange {
     /// The longest recent wait for an answer in milliseconds, and the time at which that wait
     /// ended.
     usual_wait: (u64, Millis),
-    /// The largest recent number of consecutive unanswered keep-alives, and the time at which it
-    /// was recorded.
+    /// The largest number of keep-alives in a row that the server has recently left unanswered
+    /// while its health checks passed. The second field is the time at which that number was
+    /// recorded.
     usual_keep_alives: (u64, Millis),
     /// Whether the traffic seems to need no answers, because the server has long been silent while
     /// its health checks passed. The next answer clears this flag.
@@ -140,10 +142,11 @@ impl Exchange {
         }
     }
 
-    /// Marks the traffic as one-way if the server has long ignored it while the health checks still
-    /// passed (until `passed_at`). A working server that stays silent probably never answers such
-    /// traffic. Slow datagrams may be a repeated request, so they need a longer silence than a
-    /// stream does.
+    /// Marks the traffic as one-way if the server left it unanswered for a long time while the
+    /// health checks still passed. `passed_at` is the time at which they last passed.
+    ///
+    /// A working server that stays silent probably never answers such traffic. Infrequent datagrams
+    /// must go unanswered for longer than a fast stream, because they may be a repeated request.
     pub fn note_checks(&mut self, passed_at: Millis) {
         if let Some(wait) = self.wait {
             let (since, least) = if wait.is_stream() {
@@ -207,8 +210,8 @@ pub struct Failing {
     /// Whether answers are expected on this port, because some server has answered there or a
     /// health check expects an answer.
     pub port_expects_answers: bool,
-    /// If the target has left many sessions in a row unanswered, the time since when it has done
-    /// so.
+    /// The time at which the target had left `MAX_UNANSWERED_SESSIONS` sessions in a row
+    /// unanswered. `None` if it has left fewer.
     pub ignores_all: Option<Millis>,
 }
 
@@ -217,7 +220,8 @@ pub struct Failing {
 #[derive(Clone, Copy, Debug)]
 pub struct Flow {
     pub exchange: Exchange,
-    /// The time of the latest datagram from either the client or the server.
+    /// The time from which `udp_timeout` runs. This is usually the time of the latest datagram from
+    /// either the client or the server.
     pub last_datagram: Millis,
     /// Whether the server's first answer has been reported to the stick table.
     pub is_established: bool,
@@ -231,12 +235,14 @@ pub struct Flow {
     /// The time of the latest ICMP error from the target, unless the target has answered since.
     pub target_refused: Option<Millis>,
     pub failing: Option<Failing>,
-    /// Whether the session's group is still configured and not Disabled.
+    /// Whether the session's group may keep serving the session. This is false above all if the
+    /// group was removed or is Disabled.
     pub is_served: bool,
     /// Whether a reload has given the session's port to another service, or has renamed the
     /// session's service.
     pub has_other_service: bool,
-    /// Whether it is useful for the session to look up its client's current group again.
+    /// Whether the session may be routed again to find its client's current group. This is false
+    /// for a non-sticky session whose port a reload has removed.
     pub can_follow: bool,
     /// Whether a new session of this client would go to a different address of the target.
     pub is_replaced: bool,
@@ -380,8 +386,9 @@ impl Flow {
             let least = if works_while_failing { 3 } else { 2 };
             let repeats =
                 |wait: Wait| wait.since + REPEAT.0 <= wait.last && wait.datagrams >= least;
-            // Require a datagram since the checks last passed, and more long pauses than usual. The
-            // earlier datagrams may all have been keep-alives.
+            // Also detect a client that repeats its request only at long intervals. Its unanswered
+            // datagrams may all have been keep-alives. So require more of them in a row than usual,
+            // and at least one since the health checks last passed.
             let asks_again = |wait: Wait| {
                 wait.last >= checks.passed_at
                     && u64::from(wait.pauses) > exchange.usual_keep_alives.0

@@ -6,8 +6,8 @@ use std::time::Duration;
 use crate::net::sys::PeerState;
 use crate::util::clock::Millis;
 
-/// The interval between TCP keep-alive probes to a server that fails its checks. The kernel allows
-/// no shorter interval.
+/// The shortest interval between TCP keep-alive probes that the kernel allows. It is used for a
+/// server that fails its health checks.
 pub const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// The minimum time from the first keep-alive probe until a server is considered silent. It covers
 /// two probes, because one may be lost.
@@ -29,7 +29,8 @@ pub struct Probed {
 }
 
 impl Probed {
-    /// Returns whether the TCP server has stopped responding, and the time at which to check again.
+    /// Returns whether the TCP server has stopped responding or has closed the connection, and the
+    /// time at which to check again.
     ///
     /// While data waits for the server's receive window, the kernel may send no probe for up to two
     /// minutes. In that case `is_unreachable` decides.

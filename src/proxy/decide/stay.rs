@@ -1,4 +1,5 @@
-//! Decides whether `on_disabled` or `drain_timeout` ends a connected session.
+//! Decides whether a connected session ends because of `on_disabled`, `drain_timeout`, or an
+//! operator's `sticks move --close`.
 
 use std::time::Duration;
 

@@ -112,8 +112,8 @@ impl Arrival {
 
 impl Proxy {
     /// Starts relaying the sessions evacuated from another machine. This machine must already have
-    /// their address. `unblock` removes the packet block on that address. `behind_ms` is how far
-    /// the other machine's clock is behind this one's.
+    /// the IP address that moves with them. `unblock` lets the packets of that address through
+    /// again. `behind_ms` is how far the other machine's clock is behind this one's.
     pub(crate) fn welcome(
         &self,
         arrival: Arrival,

@@ -117,8 +117,9 @@ impl Proxy {
         own.and(results.into_iter().collect())
     }
 
-    /// Makes the listeners of `movable_addresses` drop new SYNs if `holds_back` is true, so that
-    /// new clients retry. With false, the listeners accept handshakes again.
+    /// Makes the listeners of `movable_addresses` and of wildcard addresses drop new SYNs if
+    /// `holds_back` is true, so that new clients retry. With false, the listeners accept handshakes
+    /// again.
     pub(crate) fn hold_back_handshakes(&self, holds_back: bool) -> io::Result<()> {
         let job = move |_, worker: &mut Worker| {
             let (listeners, _, cx) = worker.accepting();
@@ -133,8 +134,9 @@ impl Proxy {
         self.departure(moving, foresee_share)
     }
 
-    /// Accepts all queued clients, determines which sessions move, and prepares them for copying.
-    /// The proxy must be paused, and incoming packets must be blocked.
+    /// Accepts the clients that are queued at `movable_addresses`, determines which sessions move,
+    /// and prepares them for copying. The proxy must be paused, and incoming packets for the
+    /// addresses in `moving` must be blocked.
     pub(crate) fn plan_departure(&self, moving: &[IpAddr]) -> io::Result<Departure> {
         self.departure(moving, plan_share)
     }
@@ -155,8 +157,9 @@ impl Proxy {
         })
     }
 
-    /// Copies the moving sessions and passes them to `send`. `workers` is the number of workers of
-    /// the receiving proxy. Outgoing packets must be blocked.
+    /// Copies the sessions that move to the other machine, and passes them to `send`. `workers` is
+    /// the number of workers of the receiving proxy. The sessions' outgoing packets must be
+    /// blocked, so that the sockets send nothing after they are copied.
     pub(crate) fn copy_departure(
         &self,
         departure: &mut Departure,

@@ -94,8 +94,9 @@ impl<'a> Adoption<'a> {
         service
     }
 
-    /// Waits until the workers have installed all sessions. Then puts sessions that were waiting
-    /// for a slot back into their groups' queues, in their previous order.
+    /// Waits until the workers have installed all sessions. Then puts the sessions that were
+    /// waiting at a group's `max_connections` back into that group's queue, in their previous
+    /// order.
     pub fn finish(mut self) -> io::Result<()> {
         for worker in 0..self.proxy.workers() {
             self.jobs.push(self.proxy.on_worker(worker, |worker| {
@@ -112,13 +113,14 @@ impl<'a> Adoption<'a> {
             match group.slots.request(waiter) {
                 SlotResult::Queued => continue,
                 SlotResult::Taken => {}
-                // Grant a slot regardless of the limit: the group's `max_connections` differs in
-                // the new configuration.
+                // The session cannot be queued again, because the new configuration has changed or
+                // removed the group's `max_connections`. Let it connect regardless of the limit.
                 SlotResult::NotNeeded | SlotResult::QueueFull => group.slots.count_existing(),
             }
             self.proxy.shared.pass_slot(waiter, &group);
         }
-        // Make the workers review the new sessions, so that running `drain_timeout`s continue.
+        // Make the workers apply the groups' statuses to the new sessions, so that running
+        // `drain_timeout`s continue.
         self.proxy.statuses().enforce();
         Ok(())
     }

@@ -97,8 +97,8 @@ impl ClientRates {
     /// Takes a token from the client's bucket for a new connection. Returns false if the bucket is
     /// empty.
     ///
-    /// `paused` is the length of a recent pause in which this process could not accept connections.
-    /// The client gets extra tokens for that time.
+    /// `paused` is the length of a recent freeze of this process, during which it could not accept
+    /// connections. The client gets extra tokens for that time.
     pub fn take(&self, client: ClientIp, rate: PerSecond, now: Millis, paused: Duration) -> bool {
         let token_ns = rate.interval_ns();
         let paused_ns = u64::try_from(paused.as_nanos()).unwrap_or(u64::MAX);

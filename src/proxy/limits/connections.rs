@@ -12,8 +12,8 @@ use crate::proxy::service::Service;
 pub struct Connections {
     open: AtomicUsize,
     max: AtomicUsize,
-    /// The number of connections by which a small service may exceed `max`. See the `shares`
-    /// module.
+    /// The number of connections by which `max` may be exceeded, to admit clients of a service that
+    /// has fewer connections than another service. See the `shares` module.
     excess: AtomicUsize,
     /// For each worker, whether it has reached the limit and must be woken when there is room.
     waiting: Vec<AtomicBool>,
@@ -43,8 +43,8 @@ impl Connections {
         self.excess.load(Ordering::Relaxed)
     }
 
-    /// Changes the limit, and the amount by which small services may exceed it. Connections above a
-    /// lowered limit stay open.
+    /// Changes the limit, and the amount by which it may be exceeded to admit clients of a less
+    /// busy service. Connections above a lowered limit stay open.
     pub fn set_max(&self, (max, excess): (usize, usize)) {
         self.excess.store(excess, Ordering::SeqCst);
         self.max.store(max, Ordering::SeqCst);

@@ -5,8 +5,8 @@ use std::os::fd::AsRawFd;
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// The number of descriptors kept free for saving state, the log, the control socket and cluster
-/// peers.
+/// The usual number of descriptors kept free for saving state, the log, the control socket and
+/// cluster peers. Fewer are kept if the descriptor limit is small.
 const RESERVE: usize = 256;
 /// The maximum number of pipes of all workers together. Each pipe takes two descriptors.
 const MAX_PIPES: usize = 1024;

@@ -12,8 +12,8 @@ use crate::proxy::End;
 use crate::proxy::worker::Context;
 use crate::stick_table::ClientIp;
 
-/// For this long after a pause of the process, clients may exceed their connection rate to make up
-/// for the pause.
+/// For this long after the process was frozen, clients may exceed their connection rate. The
+/// connections made during the freeze are all accepted in one burst.
 const AFTER_PAUSE: Duration = Duration::from_secs(2);
 
 impl<T: Transport> Session<T> {
@@ -34,8 +34,8 @@ impl<T: Transport> Session<T> {
         }
         if let Some(rate) = rate {
             let client = self.limited_client();
-            // Allow extra connections after a pause of this process, because all connections made
-            // during the pause are accepted in one burst.
+            // Allow extra connections if this process was recently frozen, because all connections
+            // made during the freeze are accepted in one burst.
             let pause = cx.shared.clock.recent_pause(AFTER_PAUSE);
             let paused = pause.map_or(Duration::ZERO, |pause| pause.length);
             let rates = &cx.shared.client_rates;
@@ -46,8 +46,8 @@ impl<T: Transport> Session<T> {
         Ok(())
     }
 
-    /// Returns the identity under which the per-client limits count this session: the client's
-    /// address within its service.
+    /// Returns the value under which the per-client limits count this session: the client's address
+    /// together with its service.
     pub(super) fn limited_client(&self) -> ClientIp {
         self.client_ip().in_service(self.config().id)
     }

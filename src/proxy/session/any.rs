@@ -120,7 +120,8 @@ impl AnySession {
         })
     }
 
-    /// Returns the slot that the session is queued for, or `None` if it is not queued.
+    /// If the session is queued at its group's `max_connections`, returns the connection slot that
+    /// it needs. Otherwise returns `None`.
     pub fn need(&self) -> Option<Need> {
         either!(self, it => {
             let group = it.assigned_group().filter(|_| matches!(it.state, State::Queued { .. }));
@@ -129,7 +130,8 @@ impl AnySession {
     }
 }
 
-/// Methods that handle routing results and slots sent by other threads.
+/// Methods that handle messages from other threads: routing results, and connection slots for
+/// queued sessions.
 impl AnySession {
     /// Returns whether the session waits for the stick table to choose its group.
     pub fn awaits_answer(&self) -> bool {
@@ -170,14 +172,14 @@ impl AnySession {
         either!(self, it => it.leave_unserved_queue(cx))
     }
 
-    /// Returns how long a queued session has waited for slots. Returns `None` if the session is not
-    /// queued, or may not move to another group.
+    /// Returns how long a session has been queued at a group's `max_connections`. Returns `None` if
+    /// the session is not queued, or may not move to another group.
     pub fn queued_time_if_movable(&self, cx: &Context) -> Option<Duration> {
         either!(self, it => it.queued_time_if_movable(cx))
     }
 
-    /// Moves a queued session of a new client to a group with a free slot. Returns false if no
-    /// other group has one.
+    /// Moves a queued session of a new client to a group that is below its `max_connections`.
+    /// Returns false if there is no such group.
     pub fn move_to_room(&mut self, cx: &mut Context) -> Step<bool> {
         either!(self, it => it.move_to_room(cx))
     }

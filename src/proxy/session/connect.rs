@@ -1,8 +1,8 @@
 //! The connect step, which runs after the stick table has chosen a group.
 //!
-//! The session takes a slot of the group, and connects to the first address of its target. Once
-//! connected, it checks its stick again, because the choice of group may be outdated by then. The
-//! `failover` module handles failed connects.
+//! The session takes a connection slot within the group's `max_connections`, and connects to the
+//! first address of the group's target. Once connected, it checks its stick again, because the
+//! choice of group may be outdated by then. The `failover` module handles failed connects.
 
 use std::net::{IpAddr, SocketAddr};
 use std::rc::Rc;
@@ -41,7 +41,8 @@ static SOURCE_FAILED: RateLimit = RateLimit::new();
 
 /// Methods that start a connect.
 impl<T: Transport> Session<T> {
-    /// Takes a slot of the group that the stick table has chosen, and connects to it.
+    /// Connects the session to the group that the stick table has chosen. If the group has reached
+    /// `max_connections`, the session is queued first.
     pub(super) fn connect(&mut self, cx: &mut Context, assignment: Assignment) -> Step {
         T::assigned(self, cx, assignment.group);
         let before = self.assignment.replace(assignment);
@@ -105,7 +106,8 @@ impl<T: Transport> Session<T> {
         }
     }
 
-    /// Starts to connect a session that already has its group and, if needed, its slot.
+    /// Starts to connect a session that already has its group, and need not wait for that group's
+    /// `max_connections`.
     pub(super) fn start_connect(&mut self, cx: &mut Context) -> Step {
         let generation = Rc::clone(&self.generation);
         let upstream = self.upstream(&generation);
@@ -143,8 +145,9 @@ impl<T: Transport> Session<T> {
             if self.forwards_to(address) {
                 return self.connected(cx, upstream, started);
             }
-            // Delay the final ACK of the handshake if data will follow. Also delay it for a probe,
-            // so that the probed server never sees a complete connection.
+            // Delay the final ACK of the handshake if data will follow. Also delay it if this
+            // connect only tests whether the server is alive, so that the server never sees a
+            // complete connection.
             let data_follows = has_data || self.probed_for().is_some();
             let opened = match upstream.client_source(address) {
                 Ok(None) => self.open(cx, address, data_follows, upstream),
@@ -185,9 +188,10 @@ impl<T: Transport> Session<T> {
         self.watch_target(cx, Watch::Both)
     }
 
-    /// Opens a socket and starts to connect it to `address`. The source is a movable address if the
-    /// session must be able to move, and otherwise the client's address from `bind_source`, if
-    /// configured.
+    /// Opens a socket and starts to connect it to `address`. If the client has connected to one of
+    /// `movable_addresses`, the source is such an address too, if possible, so that the session can
+    /// be evacuated. Otherwise the source is the `bind_source` address assigned to this client, or
+    /// the kernel's choice.
     fn open(
         &mut self,
         cx: &mut Context,
@@ -321,9 +325,10 @@ impl<T: Transport> Session<T> {
         T::start(self, cx, upstream)
     }
 
-    /// Registers the address that accepted this connect as the client's address for the target's
-    /// host name, and returns `None`. If another connection of the client has registered a
-    /// different address first, returns that address, and this session must connect there instead.
+    /// Records which address of the target's host name has accepted this connect, so that the
+    /// client's next connections go there too. Normally returns `None`. If another connection of
+    /// the client has recorded a different address first, returns that address, and this session
+    /// must connect there instead.
     fn claim_address(&mut self, upstream: &Upstream<'_>) -> Option<SocketAddr> {
         let client = self.client_ip().ip();
         let attempt = self.attempt.as_deref_mut()?;
@@ -333,8 +338,8 @@ impl<T: Transport> Session<T> {
                 if !attempt.failed.is_empty() {
                     upstream.target.avoid(&attempt.failed);
                 }
-                // Keep the registration only for TCP. A UDP session registers its address when the
-                // server answers.
+                // Keep the client tied to this server address only for TCP. A UDP session ties its
+                // client when the server first answers.
                 self.claim = claim.filter(|_| !T::IS_UDP).map(Box::new);
                 None
             }

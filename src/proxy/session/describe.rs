@@ -37,8 +37,8 @@ impl<T: Transport> Session<T> {
     fn is_of(&self, cx: &Context, key: KeyRef<'_>) -> bool {
         match self.client() {
             Client::Key(own) => own == key,
-            // This session shares another connection's stick. If that stick is gone, match any key
-            // with the same address.
+            // This session has no key of its own, and uses the stick of another connection from the
+            // same client address. If that stick is gone, match any key with this address.
             Client::LatestOf(ip) => {
                 ip == key.ip && self.entry_key(cx).is_none_or(|it| it.as_ref() == key)
             }

@@ -100,9 +100,9 @@ impl<T: Transport> Session<T> {
         }
     }
 
-    /// Handles a probe connect that succeeded: the server is alive and refuses only the session's
-    /// port. Treats the original `error` as final, because the client must not go to another
-    /// address of the host name.
+    /// Handles a successful test connect to another port of the server. The server is alive, so the
+    /// client must not go to another address of the host name. The `error` of the failed connect to
+    /// the session's own port is therefore final.
     pub(super) fn probe_succeeded(
         &mut self,
         cx: &mut Context,
@@ -306,8 +306,8 @@ impl<T: Transport> Session<T> {
         if self.tried.last() != Some(&failed.group) {
             self.tried = [&self.tried[..], &[failed.group]].concat().into();
         }
-        // Hide the session's slot during the request. Otherwise the stick table would prefer the
-        // group of that slot, which is the group that failed.
+        // Leave the session's connection slot out of the request. Otherwise the stick table would
+        // prefer the group in which the session holds that slot, which is the group that failed.
         let slot = self.slot.take();
         let (sticks, request) = (&cx.shared.sticks, self.request(cx));
         let moved = match end {
@@ -339,8 +339,9 @@ impl<T: Transport> Session<T> {
     pub(super) fn stay_with_group(&mut self, cx: &mut Context) -> Step {
         let attempt = self.attempt.as_ref();
         match attempt.map(|attempt| attempt.end) {
-            // A session that still has its target socket came from `leave_group`. It continues with
-            // its old group.
+            // If the session still has its target socket, no connect has failed, and the request
+            // came from `leave_group`. Route the session again, so that it continues with its old
+            // group.
             _ if self.target.is_some() => self.route(cx),
             Some(End::NotTransparent) => Err(self.refuse(cx, End::NotTransparent)),
             // The connect failed, and another connection of the client has meanwhile been assigned
@@ -359,8 +360,8 @@ impl<T: Transport> Session<T> {
     }
 
     /// Pauses before the same group is tried again, because its server may be restarting. The
-    /// session keeps its slot. Returns false if the deadline is too close, or a retry cannot
-    /// succeed.
+    /// session keeps its place within the group's `max_connections`. Returns false if the deadline
+    /// is too close, or a retry cannot succeed.
     fn pause_before_retry(&mut self, cx: &mut Context) -> Step<bool> {
         let (Some(attempt), Some(&group)) = (&self.attempt, self.tried.last()) else {
             return Ok(false);

@@ -18,8 +18,9 @@ impl<T: Transport> Session<T> {
     pub(super) fn failure_cause(&self, cx: &Context, end: End) -> Option<String> {
         let is_unanswered = self.transport.bytes().1 == 0;
         let has_waited = || cx.now.since(self.accepted) >= MIN_WAIT;
-        // Some protocols never answer. Expect an answer only if `udp_responses` requires one or,
-        // without that setting, if the group has ever sent data.
+        // Decide whether the target should have answered, because some protocols never answer. For
+        // UDP, `udp_responses` decides if it is set. Otherwise expect an answer if the group has
+        // ever sent data.
         let expects_answer = || {
             let group = self.own_group();
             let responses = group

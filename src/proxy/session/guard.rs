@@ -3,13 +3,14 @@
 //! - **Review.** After each change of the configuration, a group's status or a health check result,
 //!   `decide::stay` evaluates every session.
 //! - **Permit.** This applies in a cluster with `no_quorum = "refuse"`, to groups with
-//!   `on_disabled = "reset"`. A session relays only while no node can send its client to another
-//!   group. While this node has no lease, the session is halted.
-//! - **Probe.** While a group fails its checks, its sessions send keep-alive probes to the server.
-//!   A session that gets no response stays open, because the server may recover. But it no longer
-//!   ties its client to the group, releases its slot, and is not counted for the client's limit. It
-//!   ends when the client has moved to another group. A session that the server has closed releases
-//!   the same things.
+//!   `on_disabled = "reset"` and to sessions that `failback` may end. A session relays only while
+//!   no node can send its client to another group. While this node has no lease, the session is
+//!   halted.
+//! - **Probe.** While a group fails its health checks, its sessions send TCP keep-alive probes to
+//!   the server. A session that gets no response stays open, because the server may recover. But it
+//!   stops tying its client to the group, and stops counting towards the group's and the client's
+//!   connection limits. It ends when the client has moved to another group. A session that the
+//!   server has closed also stops tying its client and counting towards those limits.
 //!
 //! Most sessions need neither a permit nor a probe, and for them the guard costs one comparison.
 
@@ -26,11 +27,12 @@ use crate::stick_table::route::StickTable;
 use crate::stick_table::{Client, Permit, Position, Silence, Standing};
 use crate::util::clock::Millis;
 
-/// The shortest and longest interval at which a halted session checks whether it may relay again.
-/// Between these bounds, the interval is a quarter of the time halted so far.
+/// The shortest and longest interval at which a session checks whether it may relay again, while
+/// this node cannot confirm the client's stick. Between these bounds, the interval is a quarter of
+/// the wait so far.
 const PERMIT_POLL: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(250));
-/// How long a halted session waits to deliver its remaining bytes if one side has reset the
-/// connection.
+/// How long a session waits to deliver its remaining bytes after one side has reset the connection,
+/// if it may not relay because this node cannot confirm the client's stick.
 const RESET_PATIENCE: Duration = Duration::from_secs(5);
 /// The first keep-alive probes of a worker's sessions are spread over this many milliseconds.
 const PROBE_SPREAD_MS: u32 = 128;
@@ -50,23 +52,26 @@ pub struct Guard {
 
 #[derive(Clone, Copy, Debug)]
 struct Probe {
-    /// The time at which probing began, or `None` before the first probe is sent.
+    /// The time at which keep-alive probes to the server began, or `None` before the first one is
+    /// sent.
     since: Option<Millis>,
     next_look: Millis,
     is_silent: bool,
 }
 
-/// The cluster state that a worker uses, and the result that it collects, during one review of all
-/// its sessions.
+/// The input and result of one pass in which a worker re-evaluates all its sessions against the
+/// configuration and the cluster's decisions.
 #[derive(Debug)]
 pub struct Review {
-    /// How far this node has applied the cluster's decisions, or `None` while the node is not up to
-    /// date.
+    /// The Raft log index up to which this node has applied the cluster's decisions, or `None`
+    /// while the node is not up to date.
     pub position: Option<Position>,
     /// The last time at which the cluster may have made decisions without this node. The sticks of
-    /// sessions that were connected by then must be verified.
+    /// sessions that were connected by then must be verified. `None` if there is no such time, or
+    /// they have all been verified already.
     pub cut_off_at: Option<Millis>,
-    /// Whether the review has found a session whose stick could not be verified as valid.
+    /// Whether this pass over the sessions has found one whose stick could not be verified as
+    /// valid.
     pub has_unverified_sticks: bool,
 }
 
@@ -121,8 +126,9 @@ impl<T: Transport> Session<T> {
         self.may_relay(cx).map(drop)
     }
 
-    /// Enables the checks that the session's group currently requires: confirming the stick before
-    /// relaying (permit), and testing whether the server is alive (probe).
+    /// Enables the extra checks that the session's group currently requires. One confirms the
+    /// client's stick before data is relayed. The other tests whether the server is alive, while
+    /// the group fails its health checks.
     pub(super) fn update_guard(&mut self, cx: &mut Context) {
         let Some(group) = self.group_in_force(cx) else {
             return;
@@ -161,8 +167,9 @@ impl<T: Transport> Session<T> {
             .sticks
             .standing(assignment.stick, self.key(), group.stick_id)
         {
-            // Treat a lost stick as moved if the session had borrowed it from another connection.
-            // That connection's key is unknown here, so the stick cannot be looked up again.
+            // If the session uses the stick of another connection and that stick is gone, treat the
+            // client as moved to another group. The other connection's key is unknown here, so the
+            // client's group cannot be looked up again.
             Standing::Lost if matches!(self.client(), Client::LatestOf(_)) => Standing::Moved,
             standing => standing,
         }
@@ -171,8 +178,9 @@ impl<T: Transport> Session<T> {
 
 /// Methods that halt a session while this node cannot confirm the client's stick.
 impl<T: Transport> Session<T> {
-    /// Returns whether the session may relay data now. If it may not, it is put on the ready list
-    /// as soon as it may.
+    /// Returns whether the session may relay data now. It may not while this node cannot confirm
+    /// that the client still belongs to the session's group. The session then runs again by itself
+    /// as soon as it may relay.
     #[inline]
     pub(super) fn may_relay(&mut self, cx: &mut Context) -> Step<bool> {
         if self.guard.is_none() {
@@ -221,12 +229,13 @@ impl<T: Transport> Session<T> {
         }
     }
 
-    /// Handles the timer in a protocol-specific state, after running the permit and probe checks.
-    /// An established session does not time out while it is halted, because its peers are not to
-    /// blame for the silence.
+    /// Handles the timer in a protocol-specific state. First checks the client's stick and whether
+    /// the server is alive, if the group requires that. An established session does not time out
+    /// while an unconfirmed stick keeps it from relaying, because its peers are not to blame for
+    /// the silence.
     pub(super) fn guarded_timer(&mut self, cx: &mut Context) -> Step {
-        // Check the stick before the probe's result. A server that responds again must not get back
-        // a client that has moved to another group.
+        // Check the stick before checking whether the server responds. A server that responds again
+        // must not get back a client that has moved to another group.
         let may_relay = self.may_relay(cx)?;
         self.check_probe(cx);
         if may_relay || !T::is_established(self) {
@@ -239,7 +248,8 @@ impl<T: Transport> Session<T> {
     }
 }
 
-/// Methods that probe the server while the session's group fails its health checks.
+/// Methods that test whether the server is alive, while the session's group fails its health
+/// checks.
 impl<T: Transport> Session<T> {
     fn probe(&self) -> Option<Probe> {
         self.guard.as_ref()?.probe
@@ -275,9 +285,9 @@ impl<T: Transport> Session<T> {
             Probed::judge
         };
         let (is_silent, next_look) = judge(&probed, cx.now);
-        // Keep probing while probes are unanswered, even if the group has recovered. With the
-        // normal keep-alive settings, the kernel would count those probes and drop the connection
-        // at once.
+        // Continue the frequent keep-alive probes while some are unanswered, even if the group has
+        // recovered. The normal keep-alive settings allow fewer unanswered probes, so the kernel
+        // would drop the connection at once.
         let goes_on = group.is_some_and(Group::may_be_dead) || probed.server.unanswered > 0;
         if !goes_on {
             T::set_probing(self, false);
@@ -299,7 +309,7 @@ impl<T: Transport> Session<T> {
     }
 
     /// Makes the stick table treat the session as connecting again, so that the session no longer
-    /// ties its client to the group. Also stops probing.
+    /// ties its client to the group. Also stops testing whether the server is alive.
     pub(super) fn untie_client(&mut self, cx: &mut Context) {
         if T::is_established(self) && !self.is_silent() {
             self.note_silence(cx, Silence::Begins);
@@ -328,8 +338,9 @@ impl<T: Transport> Session<T> {
         }
     }
 
-    /// Counts an admitted session towards `max_connections_per_client` and its group's slots, if it
-    /// is not counted yet. A session with a silent server is not counted.
+    /// Counts an admitted session towards `max_connections_per_client` and its group's
+    /// `max_connections`, if it is not counted yet. A session whose server has stopped responding
+    /// is not counted.
     pub(super) fn count_in_limits(&mut self, cx: &Context) {
         if !self.is_silent() {
             self.count_client(cx);

@@ -43,7 +43,7 @@ pub struct HandedSession {
     port: Port,
     message_key: MessageKey,
     assignment: Option<HandedAssignment>,
-    /// The stick id of the group in which the session holds a slot, if any.
+    /// The stick id of the group towards whose `max_connections` the session is counted, if any.
     slot: Option<StickId>,
     accepted: Millis,
     queued_ms: u32,
@@ -66,7 +66,8 @@ pub enum Stage {
     },
     /// The session must query the stick table for its group.
     Route,
-    /// The session waits for a slot. `place` is its position in the group's queue.
+    /// The session waits because its group has reached `max_connections`. `place` is its position
+    /// in the group's queue.
     Queued {
         since: Millis,
         deadline: Millis,
@@ -91,8 +92,8 @@ pub struct HandedTarget {
     pub endpoint: String,
     pub addresses_left: usize,
     pub deadline: Millis,
-    /// Whether the client's other connections to the target's host name are tied to this address
-    /// too.
+    /// Whether the client's further connections to the target's host name must go to this same
+    /// address.
     pub binds_client: bool,
 }
 
@@ -133,10 +134,11 @@ impl Timeouts {
     }
 }
 
-/// A handed-over session that must be put back into its group's queue for a slot.
+/// A handed-over session that was waiting at its group's `max_connections`, and must be put back
+/// into that group's queue.
 pub struct Queued {
-    /// The session's position in the old process's queue. `None` if the session had been granted a
-    /// slot but had not received it yet.
+    /// The session's position in the old process's queue. `None` if the session's turn had come,
+    /// but the message that lets it connect had not arrived yet.
     pub place: Option<usize>,
     pub waiter: Waiter,
     pub group: Arc<GroupCounters>,
@@ -165,7 +167,7 @@ impl AnySession {
     }
 
     /// Rebuilds a handed-over session under `id`, and registers it with the event loop. Also
-    /// returns a [`Queued`] if the session must rejoin the queue for a slot.
+    /// returns a [`Queued`] if the session must wait again at its group's `max_connections`.
     pub fn take_over(
         cx: &mut Context,
         id: SessionId,
@@ -216,8 +218,8 @@ impl<T: HandedTransport> Session<T> {
             State::Connecting { .. } | State::Paused { .. } => Stage::Connect,
             State::Own(ref own) => T::handed_stage(self, own),
         };
-        // Leave out the socket of a probe connect. It goes to a different port, and the new process
-        // must not mistake it for the real connection.
+        // Leave out the socket of a connect that only tests whether the server is alive. It goes to
+        // a different port, and the new process must not mistake it for the real connection.
         let target = self.target.as_ref().filter(|_| self.probed_for().is_none());
         let attempt = self.attempt.as_ref();
         let target = target
@@ -315,7 +317,7 @@ impl<T: HandedTransport> Session<T> {
     }
 
     /// Registers a rebuilt session with the event loop, so that it continues at `stage`. Returns a
-    /// [`Queued`] if the session must rejoin the queue for a slot.
+    /// [`Queued`] if the session must wait again at its group's `max_connections`.
     fn enter(&mut self, cx: &mut Context, stage: Stage) -> Step<Option<Queued>> {
         let group = self.assigned_group().map(|it| Arc::clone(&it.counters));
         if !T::IS_UDP && T::connected(self).is_some() {

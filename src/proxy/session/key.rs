@@ -18,8 +18,9 @@ use crate::stick_table::{Client, ClientIp, Key, KeyParts, KeyRef};
 pub(super) enum MessageKey {
     /// The key is only the client's address.
     None,
-    /// No first message is read on this port. The session uses the latest stick of its address
-    /// whose key includes a message part.
+    /// The session has no message part of its own, because no first message is read on this port or
+    /// its datagram has no key. It uses the newest stick that has the client's address and a
+    /// message part in its key.
     Latest,
     /// The key is the client's address plus these bytes from its first message.
     Slice(Box<[u8]>),
@@ -29,8 +30,9 @@ pub(super) enum MessageKey {
     Everybody,
     /// The complete key of a session in a named service.
     InService(Box<Key>),
-    /// In a named service, the session uses the latest stick of its address. The stored key has
-    /// only the service and the address.
+    /// Like `Latest`, but in a named service: the session uses the newest stick of the client's
+    /// address in that service. The `Key` in this variant has only the service and the client's
+    /// address.
     LatestInService(Box<Key>),
 }
 
@@ -67,9 +69,9 @@ impl<T: Transport> Session<T> {
         };
     }
 
-    /// Completes the key of a UDP session from its first datagram. A datagram without a key, such
-    /// as RTP, joins the latest call or connection of its address. A SIP keep-alive does the same,
-    /// and never becomes the latest call itself.
+    /// Completes the key of a UDP session from its first datagram. If the datagram has no key, as
+    /// with RTP, the session can use the stick of the latest call or connection from the client's
+    /// address. The same applies to a SIP keep-alive, whose own Call-ID is then ignored.
     pub(super) fn take_key_of_datagram(
         &mut self,
         cx: &Context,
@@ -146,8 +148,8 @@ impl<T: Transport> Session<T> {
         ClientIp::new(self.client_address.ip(), prefix)
     }
 
-    /// Returns the session's key in the stick table. For a session that uses the latest stick of
-    /// its address, the key has no message part.
+    /// Returns the session's key in the stick table. If the session uses the stick of another
+    /// connection from the same client address, the returned key has no message part.
     pub(super) fn key(&self) -> KeyRef<'_> {
         let with_address = |slice| KeyRef {
             ip: self.client_ip(),
@@ -162,8 +164,8 @@ impl<T: Transport> Session<T> {
         }
     }
 
-    /// Returns how the stick table should look up the client: by the exact key, or by the latest
-    /// stick of the address.
+    /// Returns how the stick table should look up the client: by the exact key, or by the client's
+    /// address alone, which selects the newest stick with that address.
     pub(super) fn client(&self) -> Client<'_> {
         match self.message_key {
             MessageKey::Latest | MessageKey::LatestInService(_) => Client::LatestOf(self.key().ip),

@@ -1,8 +1,9 @@
 //! Remembers the SIP call that each client address has most recently started or received. Media
 //! datagrams from that address go to the server of that call.
 //!
-//! The address's latest stick is not enough for this. A call that the server starts creates no
-//! stick, and a ringing phone may send unrelated requests.
+//! Using the newest stick of the client's address would not be enough. A call that the server
+//! starts creates no stick, and a ringing phone may send unrelated requests that create newer
+//! sticks.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -12,8 +13,8 @@ use super::MessageKey;
 use crate::stick_table::ClientIp;
 use crate::util::clock::Millis;
 
-/// How long a client's latest call is remembered. Media start within this time after the call's
-/// INVITE or its answer.
+/// How long a client's latest SIP call is remembered. The call's media streams are expected to
+/// start within this time after its INVITE or the answer to it.
 const REMEMBERED: Duration = Duration::from_secs(60);
 /// The maximum number of entries in each of the two maps of calls. When the newer map is full, it
 /// replaces the older map.

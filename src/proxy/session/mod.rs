@@ -1,8 +1,9 @@
 //! One client's TCP connection or UDP session, from its start to its end.
 //!
-//! [`Session`] has the state that both protocols share: the client, its key, its group and its
-//! slot. The steps until the target is connected are the same for both protocols, and each step has
-//! a file in this module. [`Tcp`] and [`Udp`] implement the rest, through the trait [`Transport`].
+//! [`Session`] has the state that both protocols share: the client, its key, its group, and its
+//! place within the group's `max_connections`. The steps until the target is connected are the same
+//! for both protocols, and each step has a file in this module. [`Tcp`] and [`Udp`] implement the
+//! rest, through the trait [`Transport`].
 //!
 //! A step can access its own session and the worker's [`Context`], but no other session. It returns
 //! a [`Step`]. The worker calls sessions through [`AnySession`].
@@ -131,7 +132,8 @@ pub trait Transport: Sized {
     fn deadline_in(_stage: &mut Self::Stage) -> Option<&mut Millis> {
         None
     }
-    /// Starts or stops sending probes that test whether the server is alive.
+    /// Starts or stops sending TCP keep-alive probes that test whether the server is alive. Does
+    /// nothing for UDP.
     fn set_probing(session: &mut Session<Self>, is_on: bool);
     /// Returns whether the server has sent its end of stream or reset the connection.
     fn is_closed_by_server(_session: &Session<Self>) -> bool {
@@ -145,8 +147,9 @@ pub trait Transport: Sized {
 
 /// The step that a session has reached, with the data that only this step needs.
 ///
-/// A session skips the states in which it need not wait, so most sessions relay right after accept.
-/// The states from `Routing` to `Paused` may repeat until a target accepts the session.
+/// A session skips the states in which it need not wait, so most sessions start to connect right
+/// after accept. The states from `Routing` to `Paused` may repeat until a target accepts the
+/// session.
 #[derive(Debug)]
 enum State<Stage> {
     /// The session is executing a step and is not waiting. The step sets the next state before it
@@ -158,7 +161,7 @@ enum State<Stage> {
         /// Whether the session has requested a move to another group, rather than its first group.
         is_move: bool,
     },
-    /// The session waits for a slot, because its group has reached `max_connections`.
+    /// The session waits in its group's queue, because the group has reached `max_connections`.
     Queued { since: Millis, deadline: Millis },
     /// The session waits for the target to accept the connection.
     Connecting {
@@ -184,10 +187,11 @@ enum AfterPause {
     Connect,
     /// Connect to the Unix socket again. Its backlog has been full since `since`.
     ConnectUnix { since: Instant },
-    /// Query the stick table again and retry. The server refused the connect, but the client may
+    /// Query the stick table again and retry. The connect to the server failed, but the client may
     /// not move to another group.
     Route,
-    /// Query the stick table again, once the health checks have their first results.
+    /// Query the stick table again. The session has waited for the first results of the health
+    /// checks, or for its client to move back to a better group (`failback`).
     RouteChecked,
     /// Query the stick table for a session that was handed over from another process before it had
     /// a group.
@@ -229,9 +233,9 @@ pub struct Session<T: Transport> {
     /// The destination and TLVs from the client's PROXY protocol header. They are kept until the
     /// target is connected.
     proxied: Option<Box<Proxied>>,
-    /// The listened port that the client has connected to.
+    /// The listening port that the client has connected to.
     port: u16,
-    /// This worker's counters for the listened port.
+    /// This worker's counters for the listening port.
     port_cell: Arc<PortCell>,
     /// The index in `movable_addresses` of the address that the client has connected to, or `None`
     /// if that address is not listed. It is cached because finding the address takes a system call.
@@ -252,11 +256,12 @@ pub struct Session<T: Transport> {
     /// A guard that counts the session for `least-connections` from the choice of its group until
     /// its target is connected.
     connecting: Option<Connecting>,
-    /// The group in which the session holds a slot. It is `None` if the session has no slot, for
-    /// example because the group has no `max_connections`.
+    /// The group in which the session holds a connection slot (a place within the group's
+    /// `max_connections`). `None` if the session has no slot, for example because the group has no
+    /// limit.
     slot: Option<Box<(StickId, Arc<GroupCounters>)>>,
-    /// The total time that the session has waited for slots. A wait in progress is added only when
-    /// it ends.
+    /// The total time that the session has been queued at a group's `max_connections`. A wait in
+    /// progress is added only when it ends.
     queued_ms: u32,
 
     /// The state of the current or latest connect. A TCP connection drops it when relaying starts.
@@ -266,17 +271,18 @@ pub struct Session<T: Transport> {
     connected_to: Option<Endpoint>,
     /// The groups that this session has failed to reach, in the order in which it tried them.
     tried: Box<[StickId]>,
-    /// The retry state, while the session repeats its connect to a server that refuses.
+    /// The retry state, while the session repeats its connect to a server that does not accept it.
     retry: Option<Box<Retry>>,
     /// How often the session had to query the stick table again, because the chosen group was
     /// outdated before the target was connected.
     reroutes: u8,
 
-    /// The position in the cluster's history up to which drains and disables need no more handling.
-    /// Earlier ones either predate the connection or have been applied to it.
+    /// In a cluster, the Raft log index up to which this session has been checked against drains
+    /// and disables of its group. Earlier ones either predate the connection or have been applied
+    /// to it.
     position: Position,
-    /// The value of [`GroupCounters::disables`] when the session was connected or last reviewed. A
-    /// different value means that the group has been disabled since.
+    /// The value of [`GroupCounters::disables`] when the session was connected or last
+    /// re-evaluated. A different value means that the group has been disabled since.
     disables: u32,
     guard: Option<Box<guard::Guard>>,
 }
@@ -425,7 +431,7 @@ fn watch_failed(cx: &Context) -> End {
 
 /// Accessors and small helpers that all steps use.
 impl<T: Transport> Session<T> {
-    /// Returns the listened port together with its protocol.
+    /// Returns the listening port together with its protocol.
     fn listened(&self) -> Port {
         if T::IS_UDP {
             Port::Udp(self.port)
@@ -474,7 +480,8 @@ impl<T: Transport> Session<T> {
         Upstream::new(generation, self.assignment?.group, self.listened(), client)
     }
 
-    /// Returns how long the session has waited for slots, not including a wait in progress.
+    /// Returns how long the session has been queued at a group's `max_connections`, not including a
+    /// wait in progress.
     fn queued(&self) -> Duration {
         Duration::from_millis(self.queued_ms.into())
     }

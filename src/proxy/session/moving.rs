@@ -32,9 +32,9 @@ impl<T: Transport> Session<T> {
         movable.get(usize::from((*at)?)).copied()
     }
 
-    /// Chooses a movable source address for the connection to `target`, so that both sockets of the
-    /// session can move to another machine. Returns `None` if the session cannot move, or no
-    /// movable address is suitable.
+    /// Chooses one of `movable_addresses` as the source for the connection to `target`, so that
+    /// both sockets of the session can move to another machine. Returns `None` if the session
+    /// cannot move, or none of these addresses is suitable.
     pub(super) fn movable_source(&self, cx: &Context, target: SocketAddr) -> Option<IpAddr> {
         let reached = self
             .movable_address(cx)
@@ -47,7 +47,8 @@ impl<T: Transport> Session<T> {
     }
 
     /// Extends the session's deadlines by `by` after a cancelled evacuation. Also restarts a
-    /// connect in progress, because the packet block has caused errors on its socket.
+    /// connect in progress, because the evacuation blocked its packets, which causes errors on the
+    /// socket.
     fn postpone(&mut self, cx: &mut Context, by: Duration) -> Step {
         let deadlines = [
             self.attempt.as_mut().map(|it| &mut it.deadline),

@@ -64,9 +64,10 @@ impl<T: Transport> Session<T> {
         self.config().strict_clients && groups.of_stick(assignment.group).is_some_and(refuses)
     }
 
-    /// Returns whether a new session with the key `"everybody"` should wait, because its group is
-    /// about to be left for a better one. The move happens once the group's last connection is
-    /// reset. The wait is limited to `connect_timeout`.
+    /// Returns whether a new session should wait, because its client is about to move to a better
+    /// group. This applies only with `key = "everybody"`, where all clients share one stick. The
+    /// stick moves once the last connection to its current group is reset. The wait is limited to
+    /// `connect_timeout`.
     fn awaits_failback(&self, cx: &Context, assignment: Assignment) -> bool {
         let groups = &self.generation.groups;
         groups.has_preferences()
@@ -76,8 +77,9 @@ impl<T: Transport> Session<T> {
             && cx.now < self.accepted + self.config().connect_timeout
     }
 
-    /// Returns whether this session has the key `"everybody"` and must now leave `group` for a
-    /// better one. This happens if `group` is a backup, or its address has left `discover`.
+    /// Returns whether this session must now leave `group`, because a better group is available.
+    /// This applies only with `key = "everybody"`. It happens if `group` is a backup and `failback`
+    /// is set, or if the DNS name in `discover` no longer resolves to the group's address.
     pub(super) fn fails_back(&self, groups: &Groups, group: &Group, now: Millis) -> bool {
         self.may_fail_back(group) && is_outranked(groups, group, self.listened(), self.key(), now)
     }

@@ -17,8 +17,9 @@ use crate::stick_table::route::StickTable;
 use crate::util::clock::Millis;
 
 impl<T: Transport> Session<T> {
-    /// Takes a slot of the group that the stick table has chosen. Returns true if the session may
-    /// connect now. Returns false if it is queued, or has moved to another group.
+    /// Takes a connection slot within the `max_connections` of `group`, if the group has that
+    /// limit. Returns true if the session may connect now. Returns false if it is queued, or is
+    /// trying another group instead.
     pub(super) fn take_slot(&mut self, cx: &mut Context, group: StickId) -> Step<bool> {
         let waiter = self.waiter(cx);
         let generation = Rc::clone(&self.generation);
@@ -45,9 +46,9 @@ impl<T: Transport> Session<T> {
             return Ok(false);
         }
         let result = group.counters.slots.request(waiter);
-        // Release any slot in a previous group only after joining the new queue. That slot may pass
-        // to another connection of the same client, which must not overtake this session in the new
-        // queue.
+        // Release the connection slot in the previous group only after joining the new group's
+        // queue. That slot may pass to another connection of the same client, which must not
+        // overtake this session in the new queue.
         self.release_slot(cx);
         match result {
             SlotResult::NotNeeded => Ok(true),
@@ -79,7 +80,8 @@ impl<T: Transport> Session<T> {
         self.wait_in(cx, State::Queued { since, deadline })
     }
 
-    /// Releases the session's slot, or removes the session from its group's queue.
+    /// Releases the session's connection slot within its group's `max_connections`. If the session
+    /// is still waiting for one, removes it from the group's queue.
     pub(super) fn release_slot(&mut self, cx: &mut Context) {
         if let Some((_, group)) = self.slot.take().map(|slot| *slot) {
             return cx.shared.release_slot(&group);
@@ -88,8 +90,8 @@ impl<T: Transport> Session<T> {
             return;
         }
         if let Some(group) = self.assigned_group() {
-            // If a slot has already been sent to this session, the worker releases that slot when
-            // the message arrives.
+            // If a message that grants a connection slot is already on its way to this session, the
+            // worker releases that slot when the message arrives.
             group.counters.slots.leave_queue(self.waiter(cx));
         }
     }
@@ -114,17 +116,18 @@ impl<T: Transport> Session<T> {
         }
     }
 
-    /// Returns whether the session is queued for a slot of this group.
+    /// Returns whether the session is queued at this group's `max_connections`.
     pub(super) fn awaits_slot(&self, group: &Arc<GroupCounters>) -> bool {
         let awaited = self.assigned_group();
         matches!(self.state, State::Queued { .. })
             && awaited.is_some_and(|awaited| Arc::ptr_eq(&awaited.counters, group))
     }
 
-    /// Continues a queued session that has been granted a slot of its group.
+    /// Continues a queued session that has been granted a connection slot within its group's
+    /// `max_connections`.
     pub(super) fn use_slot(&mut self, cx: &mut Context, counters: Arc<GroupCounters>) -> Step {
-        // Leave the group's queue, because the session may have left and rejoined it while the
-        // slot's message was in transit.
+        // Leave the group's queue. The session may have left and rejoined the queue while the
+        // message that grants this connection slot was in transit.
         counters.slots.leave_queue(self.waiter(cx));
         self.leave_queue(cx);
         let assignment = self.assignment.ok_or(End::NoGroup)?;
@@ -137,18 +140,18 @@ impl<T: Transport> Session<T> {
         let is_same = group.is_some_and(|group| Arc::ptr_eq(&group.counters, &counters));
         let sticks = &cx.shared.sticks;
         if !is_same || !sticks.still_holds(assignment.stick, groups, cx.now) {
-            // The group or stick is outdated, so route again. Keep the slot, in case the same group
-            // is chosen. Keep the old assignment until then, because the table may remove a stick
-            // that no connection uses.
+            // The group or stick is outdated, so route again. Keep the connection slot, in case the
+            // same group is chosen. Keep the old assignment until the new one arrives, because the
+            // stick table may remove a stick that no connection uses.
             return self.route(cx);
         }
         self.generation = generation;
         self.start_connect(cx)
     }
 
-    /// Routes a queued session again if its group no longer serves clients. The stick table's view
-    /// of the group decides, not this node's. Otherwise the session could be sent to the back of
-    /// the same queue.
+    /// Routes a queued session again if the stick table no longer sends clients to its group. This
+    /// node's own status of the group is not used: if the stick table disagreed with it, the
+    /// session would only be sent to the back of the same queue.
     pub(super) fn leave_unserved_queue(&mut self, cx: &mut Context) -> Step {
         let (State::Queued { .. }, Some(assignment)) = (&self.state, self.assignment) else {
             return Ok(());
@@ -164,8 +167,8 @@ impl<T: Transport> Session<T> {
         self.route(cx)
     }
 
-    /// Returns how long a queued session has waited for slots, if its client is new and may still
-    /// move to another group. Otherwise returns `None`.
+    /// Returns how long the session has been queued at a group's `max_connections`. Returns `None`
+    /// unless it is queued now, and its client is new and may still move to another group.
     pub(super) fn queued_time_if_movable(&self, cx: &Context) -> Option<Duration> {
         let State::Queued { since, .. } = self.state else {
             return None;
@@ -174,8 +177,8 @@ impl<T: Transport> Session<T> {
         is_movable.then(|| self.queued() + cx.now.since(since))
     }
 
-    /// Moves a queued session of a new client to a group with a free slot. Returns false if no
-    /// other group has one.
+    /// Moves a queued session of a new client to a group that is below its `max_connections`.
+    /// Returns false if there is no such group.
     pub(super) fn move_to_room(&mut self, cx: &mut Context) -> Step<bool> {
         let Some(assignment) = self.assignment else {
             return Ok(false);
@@ -194,15 +197,16 @@ impl<T: Transport> Session<T> {
         let sticks = &cx.shared.sticks;
         let moved = sticks.cannot_serve(&self.request(cx), assignment, &passed_over);
         if !self.follow_move(cx, moved)? {
-            // The move was refused, because another connection of the client has just been assigned
-            // to the same group. Route the session normally.
+            // The move was refused, because another connection of the client has just started to
+            // use the same stick, which ties the client to its group. Route the session normally.
             self.route(cx)?;
         }
         Ok(true)
     }
 
-    /// Takes a slot for a session that is already connecting or connected and has none, even if
-    /// this exceeds the group's limit.
+    /// Counts a session that is already connecting or connected towards its group's
+    /// `max_connections`, even if this exceeds the limit. Does nothing if the session is counted
+    /// already.
     pub(super) fn count_slot(&mut self, cx: &Context) {
         let is_past_queue = self.target.is_some() || matches!(self.state, State::Paused { .. });
         if self.slot.is_none()

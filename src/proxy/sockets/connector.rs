@@ -27,7 +27,8 @@ pub enum Progress {
 /// A socket whose connect has been started.
 #[derive(Debug)]
 pub enum Started {
-    /// The connect has already succeeded. This happens for a target on the same host.
+    /// The connect has already succeeded. This happens for UDP, and for a TCP target on the same
+    /// host.
     Connected(OwnedFd),
     Pending(OwnedFd),
 }
@@ -35,7 +36,7 @@ pub enum Started {
 /// An explicit source address for a connect, used instead of the kernel's choice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Source {
-    /// An address of this host (`bind_source`).
+    /// An address of this host, from `bind_source` or `movable_addresses`.
     Own(IpAddr),
     /// The client's address (`transparent`).
     Client(SocketAddr),

@@ -1,4 +1,4 @@
-//! Detects conflicts between listened ports and the local ports of this host's outgoing
+//! Detects conflicts between listening ports and the local ports of this host's outgoing
 //! connections.
 
 use std::fs::File;

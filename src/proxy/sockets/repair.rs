@@ -133,12 +133,14 @@ pub struct Rest {
     pub is_reset: bool,
 }
 
-/// The addresses that decide whether a socket can move to another machine.
+/// This machine's own IP addresses, and those that an evacuation moves to another machine. A
+/// socket's local and peer addresses are compared with them to decide whether the socket can move.
 #[derive(Debug)]
 pub struct Addresses {
     pub movable: Vec<IpAddr>,
-    /// All addresses of this machine. A connection between two of them cannot move, because its
-    /// packets cannot be blocked.
+    /// All addresses of this machine. A connection between two of them cannot move, because a
+    /// socket's packets must be blocked while it is copied, and packets within this machine cannot
+    /// be.
     pub own: Vec<IpAddr>,
 }
 
@@ -439,7 +441,8 @@ impl TcpCopy {
         let set =
             |code, value| set_option(socket, IPPROTO_TCP, libc::TCP_REPAIR_OPTIONS, [code, value]);
         set(MSS, self.mss.cast_unsigned())?;
-        // set even if zero, to override the connect's choice
+        // Set the window scales even if they are zero, to override the values that the connect has
+        // chosen.
         set(WINDOW_SCALE, self.window_scales)?;
         if self.has_sack {
             set(SACK, 0)?;

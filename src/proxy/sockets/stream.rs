@@ -27,8 +27,8 @@ pub struct Stream {
     /// Whether an urgent byte is in the receive queue. A short read then does not mean that the
     /// queue is empty.
     pub urgent: bool,
-    /// Whether the peer has reset the connection. Bytes that arrived before the reset can still be
-    /// read.
+    /// Whether the peer has reset the connection, or the connection has failed in another way.
+    /// Bytes that arrived earlier can still be read.
     pub is_reset: bool,
     /// Whether the peer has stopped responding, as detected by the kernel or by
     /// [`Stream::judge_peer`].

@@ -1,4 +1,4 @@
-//! Opens the sockets of listened UDP ports, keeps them across reloads, and closes them.
+//! Opens the sockets of listening UDP ports, keeps them across reloads, and closes them.
 //!
 //! Each worker has its own socket at each address (SO_REUSEPORT). The kernel chooses the socket for
 //! a datagram from a hash of its addresses and from the number of sockets. A client therefore stays
@@ -25,7 +25,7 @@ use super::outgoing_ports::overlap;
 /// share these buffers.
 const BUFFER_BYTES: usize = 4 * 1024 * 1024;
 
-/// The sockets of all workers at one listened UDP address. They are closed when the last reference
+/// The sockets of all workers at one listening UDP address. They are closed when the last reference
 /// to this value is dropped.
 #[derive(Debug)]
 pub struct UdpPort {
@@ -37,7 +37,8 @@ pub struct UdpPort {
     /// The number of sessions, across all workers, that send answers to their clients through these
     /// sockets.
     pub sessions: AtomicUsize,
-    /// Whether the port is no longer configured, and stays open only until its sessions have ended.
+    /// Whether a reload or shutdown has removed the port, so that it stays open only until its
+    /// sessions have ended.
     pub is_closing: AtomicBool,
 }
 
@@ -52,7 +53,7 @@ impl UdpPort {
     }
 }
 
-/// All listened UDP ports that are open, including those that are closing.
+/// All listening UDP ports that are open, including those that are closing.
 #[derive(Debug, Default)]
 pub struct UdpPorts(Vec<Weak<UdpPort>>);
 

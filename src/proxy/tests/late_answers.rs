@@ -71,7 +71,8 @@ fn if_the_answer_is_outdated_when_a_slot_is_free_the_session_asks_again_and_keep
     drop(open);
     let ticket = rig.table.ticket();
     assert_eq!(rig.table.seen().slots, [None, None, Some(GroupId(0))]);
-    // While it is routed again, the session keeps its old stick, and no other client gets its slot.
+    // While it is routed again, the session keeps its old stick, and no other client gets its place
+    // within `max_connections`.
     assert!(!rig.table.has("abandoned"));
     let _next = rig.connect();
     rig.let_through();

@@ -23,8 +23,8 @@ use super::*;
 #[derive(Default)]
 struct LateTable {
     seen: Mutex<Seen>,
-    /// If true, `still_holds` reports every stick as outdated, so a session that gets a slot must
-    /// be routed again.
+    /// If true, `still_holds` reports every stick as outdated, so a session that leaves its group's
+    /// queue must be routed again.
     is_stale: AtomicBool,
     /// If true, `is_served` reports that no group serves clients, so queued sessions must be routed
     /// again.
@@ -39,7 +39,8 @@ struct Seen {
     /// The tickets of the routing requests that the test has not taken yet.
     tickets: VecDeque<Ticket>,
     calls: Vec<&'static str>,
-    /// For each routing request, the group in which the session held a slot, if any.
+    /// For each routing request, the group in which the session held a connection slot (a place
+    /// within `max_connections`), if any.
     slots: Vec<Option<GroupId>>,
 }
 
@@ -213,8 +214,8 @@ impl Rig {
         wait_for("the queue", || self.counters().slots.queued() == 1);
     }
 
-    /// Starts a proxy whose group is full; `extra` must limit the group to one slot. Returns the
-    /// rig, both ends of the connection that has the slot, and a client that is queued.
+    /// Starts a proxy whose group is full; `extra` must set the group's `max_connections` to 1.
+    /// Returns the rig, both ends of the open connection, and a client that is queued.
     fn full(extra: &str) -> (Rig, [TcpStream; 2], TcpStream) {
         let rig = Rig::new(&format!("queue_timeout = 60\n[groups.0]\n{extra}"));
         let open = rig.connect();

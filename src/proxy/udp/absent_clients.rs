@@ -18,7 +18,7 @@ use crate::proxy::sockets::datagrams::Sent;
 use crate::util::clock::Millis;
 
 /// The fill level of a listener's send buffer is checked each time this many bytes have been sent.
-/// Each datagram adds `OVERHEAD_BYTES` to its payload.
+/// For this count, each datagram is taken to be `OVERHEAD_BYTES` larger than its payload.
 const LOOK_AFTER_BYTES: u64 = 48 * 1024;
 const OVERHEAD_BYTES: u64 = 768;
 /// A listener's send buffer is considered to be filling when more than `1 / FILLING` of it is in
@@ -26,8 +26,8 @@ const OVERHEAD_BYTES: u64 = 768;
 const FILLING: usize = 8;
 /// How long the worker keeps tracking absent hosts after it has found a send buffer filling.
 const ALERT: Duration = Duration::from_secs(10);
-/// The minimum time between two reads of the kernel's neighbour table. The time is also scaled to
-/// `GAP_FACTOR` times the duration of a read.
+/// The minimum time between two reads of the kernel's neighbour table. If reading is slow, the time
+/// grows to `GAP_FACTOR` times the duration of a read, up to a limit.
 const MIN_GAP: Duration = Duration::from_millis(10);
 const GAP_FACTOR: u32 = 100;
 

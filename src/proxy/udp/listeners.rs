@@ -310,7 +310,7 @@ impl Listeners {
         self.pending.extend(ports.iter().cloned());
         self.next_look = Some(cx.now);
         if !cx.shared.is_accepting.load(Ordering::Relaxed) {
-            // Review all sessions now, because shutdown shortens their `udp_timeout`.
+            // Re-evaluate all sessions now, because shutdown shortens their `udp_timeout`.
             cx.review_by(cx.now);
         }
     }

@@ -14,11 +14,13 @@ use crate::proxy::worker::arena::SessionId;
 use crate::util::clock::Millis;
 use crate::util::split_mix::mix;
 
-/// Spared or long-lived sessions are evicted only if they outnumber the other sessions by more than
-/// this factor.
+/// Two kinds of session are protected from eviction: long-lived ones, and those that were passed
+/// over earlier (`List::Kept`). The protection ends if they outnumber the sessions that could be
+/// evicted instead by more than this factor.
 const MOST_SPARED: usize = 7;
-/// A client with at most this many sessions is not considered part of a flood. On the flooded port,
-/// its sessions are spared until spared sessions outnumber recent ones by `SPARED_OF_FEW`.
+/// A client with at most this many sessions is not considered part of a flood. Even on the flooded
+/// port, its sessions are passed over for eviction, until the sessions passed over outnumber the
+/// remaining candidates by the factor `SPARED_OF_FEW`.
 const FEW_SESSIONS: u32 = 2;
 const SPARED_OF_FEW: usize = 3;
 /// The number of counters for sessions per client. Each client is mapped to a counter by a hash of
@@ -26,10 +28,11 @@ const SPARED_OF_FEW: usize = 3;
 const CLIENT_COUNTERS: usize = 4096;
 /// The minimum time that a long-lived session must be silent before it can be evicted.
 const LONG_SILENCE: Duration = Duration::from_secs(5);
-/// Unanswered sessions are considered a flood if they outnumber answered sessions by more than this
-/// factor. They are then evicted before the answered sessions.
+/// If the sessions without an answer outnumber the sessions with a single exchange by more than
+/// this factor, they are considered a flood, and are evicted first.
 const UNANSWERED_FLOOD: usize = 4;
-/// The cap on the lead of the busiest port in the majority vote that detects which port is flooded.
+/// The upper limit of the counter that tracks which port gets most new sessions
+/// (`OfService::flood`). The limit lets a newly flooded port take over quickly.
 const MAX_LEAD: u8 = 32;
 /// The minimum time between two moves of an active session to the end of its eviction list. This
 /// avoids a move for every datagram.
@@ -56,8 +59,9 @@ impl Rank {
 enum List {
     Unanswered,
     Recent,
-    /// The answered sessions that were passed over for eviction, and are now protected from a
-    /// flood.
+    /// The sessions that have had only one exchange with their server, but were passed over for
+    /// eviction. They may be silent registrations, so they are protected from a flood of new
+    /// sessions.
     Kept,
     LongLived,
 }
@@ -134,7 +138,7 @@ impl AllRanks {
 /// Methods that add, move and remove sessions in the eviction lists.
 impl Ranks<'_> {
     /// Records activity of a session, and moves it to the end of the list for `rank`. `ip` and
-    /// `port` are the client's address and the listened port. Returns the previous rank, or `None`
+    /// `port` are the client's address and the listening port. Returns the previous rank, or `None`
     /// for a new session.
     pub fn set(
         &mut self,
@@ -251,8 +255,9 @@ impl Ranks<'_> {
         self.silent_for(List::Unanswered, silence, now)
     }
 
-    /// Returns the best session to evict among those that have had only one exchange. Sessions that
-    /// are passed over move to the list of spared sessions.
+    /// Returns the best session to evict among those that have had only one exchange with their
+    /// server. Sessions that are passed over move to `List::Kept`, which protects them from later
+    /// evictions.
     pub fn finished(&mut self) -> Option<SessionId> {
         loop {
             let (kept, recent) = (self.length(List::Kept), self.length(List::Recent));

@@ -5,7 +5,7 @@
 //! - `max_connections`, of which a part is reserved for TCP;
 //! - the local ports of this host;
 //! - the number of unanswered sessions, which also limits their sticks;
-//! - `max_connections_per_client`, and the slots of a group.
+//! - `max_connections_per_client`, and a group's own `max_connections`.
 //!
 //! All services share the first three limits. `proxy::shares` chooses the service that loses a
 //! session, and this module chooses the session.
@@ -56,8 +56,8 @@ static NO_ROOM: RateLimit = RateLimit::new();
 /// may belong to any worker.
 #[derive(Clone, Debug)]
 pub enum Need {
-    /// Room within this client's `max_connections_per_client`, freed by one of its sessions on this
-    /// listened port.
+    /// Room within this client's `max_connections_per_client`. It can be freed by evicting one of
+    /// the client's sessions on this listening port.
     OfClient(ClientIp, u16),
     Slot(ServiceId, Arc<GroupCounters>),
 }
@@ -103,7 +103,8 @@ pub(super) fn has_room(cx: &mut Context, client: ClientIp, service: &Service) ->
     let client = client.in_service(config.id);
     shared.is_accepting.load(Ordering::Relaxed)
         && shared.udp.unanswered() < max_unanswered(cx)
-        // Count finished sessions as free room, because evicting them does no harm.
+        // Count the sessions that have had only one exchange as free room, because they are
+        // probably finished and can be evicted.
         && shared.udp.open() < max_open + shared.udp.finished()
         && shared.connections.open() < shared.connections.max() + shared.udp.finished()
         && service.reached_limit().is_none()
@@ -134,8 +135,8 @@ fn max_sessions(cx: &Context) -> usize {
     }
 }
 
-/// If the client has reached `max_connections_per_client`, evicts one of its finished sessions on
-/// the same port.
+/// If the client has reached `max_connections_per_client`, evicts one of its sessions on the same
+/// port. Only a session that has had just one exchange, and so is probably finished, is evicted.
 fn make_room_for_client(
     sessions: &mut Sessions,
     cx: &mut Context,
@@ -158,13 +159,14 @@ fn limit_unanswered(sessions: &mut Sessions, cx: &mut Context, service: &Service
     let (limit, id) = (max_unanswered(cx), service.config.id);
     cx.shared.udp.unanswered() < limit
         || evict_one(sessions, cx, service, Resource::UnansweredSessions, limit)
-        // If this worker has no unanswered session of the service to evict, let it exceed the limit
-        // by one.
+        // If this worker has no unanswered session of the service that it could evict, start the
+        // new session anyway. Each worker can thus exceed the limit by one session per service.
         || cx.udp_table.ranks.of(id).unanswered_for(Duration::ZERO, cx.now).is_none()
 }
 
-/// Evicts sessions to keep a part of the local ports free. Only finished sessions, or silent
-/// sessions of an unanswered flood, are evicted.
+/// Evicts sessions to keep a part of the local ports free. Normally it evicts sessions that have
+/// had only one exchange. During a flood of unanswered sessions, it evicts silent ones among those
+/// instead.
 fn limit_ports(sessions: &mut Sessions, cx: &mut Context, service: &Service) {
     let limit = max_ports(cx, service);
     for _ in 0..MAX_DISPLACED {
@@ -188,8 +190,9 @@ fn enter(sessions: &mut Sessions, cx: &mut Context, service: &Service) -> bool {
             break;
         }
     }
-    // This worker has nothing to evict. If another worker has finished sessions, exceed the limits
-    // by up to one session per worker. That worker will evict when it starts its next session.
+    // This worker has nothing to evict. If another worker has sessions that are probably finished,
+    // exceed the limits by up to one session per worker. That worker will evict one when it starts
+    // its next session.
     let beyond = cx.shared.workers.len();
     let may_exceed = has_finished_elsewhere(cx, service)
         && cx.shared.udp.open() < for_udp + beyond
@@ -209,7 +212,8 @@ fn has_finished_elsewhere(cx: &mut Context, service: &Service) -> bool {
 }
 
 /// Evicts a session from the service that uses the most of `resource`, which may be `service`
-/// itself. Returns whether a session was evicted, or will be requested from another worker.
+/// itself. Returns true if a session was evicted, or if the other workers will be requested to
+/// evict one.
 fn evict_one(
     sessions: &mut Sessions,
     cx: &mut Context,
@@ -246,8 +250,8 @@ pub fn displace_for(
     displace(sessions, cx, victim)
 }
 
-/// Evicts a finished UDP session of the service to make room for a TCP connection. Returns false if
-/// this worker has no finished session.
+/// Makes room for a TCP connection by evicting one of the service's UDP sessions that has had only
+/// one exchange, and so is probably finished. Returns false if this worker has no such session.
 pub fn free_connection(sessions: &mut Sessions, cx: &mut Context, service: ServiceId) -> bool {
     let victim = cx.udp_table.ranks.of(service).finished();
     displace(sessions, cx, victim)
@@ -272,7 +276,8 @@ pub fn free_ports(sessions: &mut Sessions, cx: &mut Context) {
     }
 }
 
-/// Evicts finished UDP sessions that hold the slots for which the sessions in `waiting` are queued.
+/// Makes room for the sessions in `waiting`, which are queued at their groups' `max_connections`.
+/// It does so by evicting UDP sessions of those groups that are probably finished.
 pub fn free_slots(sessions: &mut Sessions, cx: &mut Context, waiting: &[SessionId]) {
     let mut misses = 0;
     for &id in waiting {
@@ -288,9 +293,9 @@ pub fn free_slots(sessions: &mut Sessions, cx: &mut Context, waiting: &[SessionI
     }
 }
 
-/// Evicts a finished UDP session that holds the needed resource. Returns false if there is none.
-/// The session of median age is chosen: the oldest may be a silent registration, and the newest may
-/// get further answers.
+/// Evicts a UDP session that holds the needed resource and has had only one exchange. Returns false
+/// if there is none. The session of median age is chosen: the oldest may be a silent registration,
+/// and the newest may get further answers.
 pub fn evict_for_need(sessions: &mut Sessions, cx: &mut Context, need: &Need) -> bool {
     let ranks = cx.udp_table.ranks.of(need.service());
     let latest = ranks.latest_finished().take(MAX_SEARCHED);
@@ -300,8 +305,8 @@ pub fn evict_for_need(sessions: &mut Sessions, cx: &mut Context, need: &Need) ->
 }
 
 /// Sends every other worker a request to evict a session through [`evict_for_need`]. Returns false,
-/// without sending, if no other worker has a finished session of the service or too many requests
-/// were sent recently.
+/// without sending, if too many requests were sent recently, or if no other worker has a session of
+/// the service that is probably finished.
 pub fn ask_other_workers(cx: &mut Context, need: Need) -> bool {
     let service = cx.generation.view_of(need.service()).cloned();
     if !service.is_some_and(|it| has_finished_elsewhere(cx, &it.service)) {

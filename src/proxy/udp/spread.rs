@@ -27,8 +27,8 @@ use crate::util::clock::Millis;
 /// How long datagrams are dropped after the last available server, or this proxy, has refused a
 /// session. Otherwise each datagram would create a session and a log line.
 const PAUSE_AFTER_REFUSAL: Duration = Duration::from_millis(100);
-/// The maximum number of refused senders that a worker remembers. Further senders may retry with
-/// every datagram.
+/// The maximum number of senders that a worker remembers as just refused, so that it can drop their
+/// datagrams for a moment. Further refused senders start a new session with every datagram.
 const MAX_REFUSED: usize = 1_024;
 
 /// Defines which datagrams belong to one sender, and so share sessions, when each datagram is
@@ -132,8 +132,9 @@ impl<'a> Batch<'a> {
         let (groups, key) = (&self.view.groups, parts.to_key());
         let port = self.listened();
         let mut found = candidates_for(groups, port, key.as_ref(), &[], self.cx.now);
-        // While new health checks have no results yet after a reload, keep using the groups to
-        // which the sender has sessions. A busy sender cannot wait for the results.
+        // After a reload, new health checks may have no results yet. Meanwhile, keep using the
+        // groups for which the sender already has a session, because a busy sender cannot wait for
+        // the results.
         if found.is_empty() && awaits_first_checks(groups, port, key.as_ref()) {
             found.extend(groups.of_service(self.view.service.config.id).filter(|it| {
                 it.status() == Status::Up
@@ -184,7 +185,8 @@ impl<'a> Batch<'a> {
             }
             let session = candidates[at].session;
             if is_retry {
-                // rebuild the list: one datagram is enough to retry a failed server
+                // Rebuild the list of groups, because one datagram is enough to retry a failed
+                // server.
                 candidates.clear();
             }
             return session;
@@ -254,9 +256,10 @@ impl<'a> Batch<'a> {
         with_group.min_by_key(|(_, it)| !it.is_sending())
     }
 
-    /// Finds a session of the sender that none of the `candidates` needs, so that it can be reused.
-    /// The `bool` is true if the session is retrying a failed group. Such a session is chosen last,
-    /// because it needs time to show that its group has recovered.
+    /// Finds a session of the sender that can be reused for another group, because it is a
+    /// duplicate or its group is not among the `candidates`. The `bool` is true if the session is
+    /// retrying a failed group. Such a session is chosen last, because it needs time to show that
+    /// its group has recovered.
     fn spare(&self, sender: Flow, candidates: &[Candidate<'_>]) -> Option<(bool, SessionId)> {
         let spares = self.sessions_of(sender).filter_map(|(id, session)| {
             let group = session.group().filter(|_| session.is_sending())?;

@@ -36,8 +36,8 @@ impl UdpSessions {
         self.with_rank(Rank::Unanswered)
     }
 
-    /// Returns the number of UDP sessions that have had only one exchange with their server. Such
-    /// sessions are evicted first at a limit.
+    /// Returns the number of UDP sessions that have had only one exchange with their server. They
+    /// are probably finished, so they may be evicted at a limit.
     pub fn finished(&self) -> usize {
         self.with_rank(Rank::Answered)
     }
@@ -60,7 +60,8 @@ impl UdpSessions {
 #[derive(Debug, Default)]
 pub struct Table {
     by_addresses: HashMap<FlowKey, SessionId, RandomState>,
-    /// For each SIP call that a server has started, the session through which the call arrived.
+    /// For each SIP call that a server has started, the session that carried the server's request
+    /// to the client.
     calls: HashMap<FlowKey, SessionId, RandomState>,
     /// For each client socket whose datagrams carry their own keys, the number of its sessions and
     /// the time of its latest datagram.
@@ -156,7 +157,7 @@ impl Table {
     }
 
     /// Records activity of a session, and updates its rank for eviction. `from` has the client's
-    /// address and the listened port.
+    /// address and the listening port.
     pub fn rank(
         &mut self,
         all: &UdpSessions,

@@ -3,8 +3,8 @@
 //! The kernel chooses a free port at random. A session rejects two kinds of port, and lets the
 //! kernel choose again:
 //!
-//! - The last ports of `net.ipv4.ip_local_port_range`. They are reserved for health checks, name
-//!   lookups and other programs.
+//! - The last ports of `net.ipv4.ip_local_port_range`, if sessions occupy many ports. They are
+//!   reserved for health checks, name lookups and other programs.
 //! - Ports that other sessions have just released, because a late answer would reach the wrong
 //!   client.
 //!
@@ -39,11 +39,11 @@ const RANGE_CACHE_TIME: Duration = Duration::from_secs(1);
 /// The last `1 / RESERVE_SHARE` of the local port range is reserved for health checks, name lookups
 /// and other programs.
 const RESERVE_SHARE: usize = 16;
-/// No local ports are reserved for other uses while UDP sessions occupy at most `1 / FEW_SHARE` of
-/// the port range.
+/// Local ports are reserved for other uses (`RESERVE_SHARE`) only while UDP sessions occupy more
+/// than `1 / FEW_SHARE` of the port range.
 const FEW_SHARE: usize = 3;
-/// The most recently released `1 / RESTING_SHARE` of the free local ports is avoided, so that late
-/// answers do not reach a new session.
+/// New sessions avoid the local ports that were released most recently, so that they do not receive
+/// late answers meant for an ended session. This applies to `1 / RESTING_SHARE` of the free ports.
 const RESTING_SHARE: usize = 8;
 /// The maximum number of times that the kernel is made to choose a local port for one session.
 const MAX_DRAWS: usize = 16;
@@ -84,8 +84,8 @@ fn releases_after(port: u16) -> usize {
     RELEASES.load(Ordering::Relaxed).wrapping_sub(own) as usize
 }
 
-/// The properties that a spare socket must match to be reused for a session. Transparent sockets
-/// have no `Kind`, and are never reused.
+/// The properties in which an ended session's socket must match a new session to be reused for it.
+/// Transparent sockets have no `Kind`, and are never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Kind {
     is_ipv6: bool,

@@ -1,5 +1,6 @@
-//! The channels through which other threads reach a worker. Tasks come from the thread that
-//! controls the proxy. Messages carry routing results, slots and eviction requests.
+//! The channels through which other threads reach a worker. Tasks control the worker, for example
+//! in a reload or for an operator command. Messages carry routing results, eviction requests, and
+//! permissions for queued sessions to connect.
 
 use std::collections::HashSet;
 use std::io;
@@ -26,7 +27,7 @@ use super::arena::{SessionId, Subject};
 /// The maximum number of tasks that may be queued for one worker.
 const MAX_TASKS: usize = 64;
 
-/// A command that the thread controlling the proxy sends to a worker.
+/// A command that another thread sends to a worker, usually the thread that controls the proxy.
 pub enum WorkerTask {
     /// Start accepting from these listening sockets, on which these options are already set.
     Listen(Vec<(SocketAddr, OwnedFd)>, ListenOptions),
@@ -55,13 +56,14 @@ pub enum WorkerTask {
 pub enum Message {
     /// The stick table's asynchronous routing result for the session that the ticket identifies.
     Route(Ticket, Route),
-    /// A request to evict a finished UDP session, because a session on another worker has reached a
-    /// per-client or per-group limit.
+    /// A request to evict a UDP session that is probably finished, because a session on another
+    /// worker has reached a per-client or per-group limit.
     Evict(Need),
-    /// A request to evict sessions of the largest service, because a limit that all services share
-    /// is reached.
+    /// A request to evict sessions of the service that uses the most of a shared resource, because
+    /// the limit on that resource is reached.
     Share(Demand),
-    /// Grants a slot of this group to the queued session with this id.
+    /// Grants a connection slot within this group's `max_connections` to the queued session with
+    /// this id.
     Slot(SessionId, Arc<GroupCounters>),
 }
 

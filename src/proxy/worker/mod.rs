@@ -17,7 +17,7 @@
 pub mod arena; // stores the sessions and defines their ids
 mod context;
 pub mod inbox; // receives tasks and messages from other threads
-mod queue; // tracks the sessions that wait for a slot of a group
+mod queue; // tracks the sessions that are queued at a group's `max_connections`
 mod reactor; // wraps epoll, the timers and the ready list
 mod sessions;
 mod timers; // a timer wheel with one timer for each session
@@ -62,8 +62,9 @@ const TURN_BYTES: (usize, usize) = (256 * 1024, 1024 * 1024);
 /// The bytes that all ready sessions together may relay in one turn of the event loop, which is
 /// about 1.5 ms of work. [`TURN_BYTES`] bounds the share of each session.
 const ROUND_BYTES: usize = 4 * 1024 * 1024;
-/// How long a worker sleeps between two portions of background work. The scheduler gives a thread
-/// that has slept the CPU at once when a connection needs it, even on a busy machine.
+/// How long a worker sleeps between two portions of background work. The scheduler favours threads
+/// that have slept, so the worker then gets the CPU at once when a connection needs it, even on a
+/// busy machine.
 const REST: Duration = Duration::from_millis(1);
 
 /// The state of one worker thread.
@@ -116,8 +117,9 @@ impl Worker {
             for event in &events {
                 is_woken |= self.dispatch(event) == Subject::Waker;
             }
-            // Record that all earlier events have been seen, unless the batch was full or empty. An
-            // empty batch may come from an interrupted wait.
+            // Record that all events up to the start of this wait have been handled. A UDP socket
+            // may be reused only after that, in case a late answer has arrived on it. Skip this if
+            // the batch was full, or if it was empty, which may mean that the wait was interrupted.
             if (1..BATCH).contains(&events.iter().count()) {
                 self.cx.udp_sockets.note_all_events_until(before_wait);
             }
@@ -296,14 +298,14 @@ impl Worker {
     }
 
     /// Returns all sessions, oldest first, and the worker's context. A handover needs this order,
-    /// because the port of a client's first connection to a host name is the one that later probes
-    /// use.
+    /// because the new process must see each client's first connection to a server first. That
+    /// connection's port is used later to test whether the server is alive.
     pub fn sessions_by_age(&self) -> (Vec<&AnySession>, &Context) {
         (self.sessions.by_age(), &self.cx)
     }
 
     /// Rebuilds a session from another process, and adds it to this worker. Returns its id, and a
-    /// [`Queued`] if the session must rejoin the queue for a slot.
+    /// [`Queued`] if the session must wait again at its group's `max_connections`.
     pub fn adopt(
         &mut self,
         handed: &HandedSession,

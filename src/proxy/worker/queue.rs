@@ -1,4 +1,4 @@
-//! Tracks the sessions of one worker that wait for a slot of a group.
+//! Tracks the sessions of one worker that wait because their group has reached `max_connections`.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -6,7 +6,8 @@ use std::time::Duration;
 use super::arena::SessionId;
 use crate::util::clock::Millis;
 
-/// How often queued sessions of new clients check whether another group has a free slot.
+/// How often queued sessions of new clients check whether another group is below its
+/// `max_connections`.
 const LOOK_FOR_ROOM: Duration = Duration::from_millis(100);
 
 #[derive(Default)]
@@ -43,13 +44,14 @@ impl Queue {
         std::mem::take(&mut self.joined)
     }
 
-    /// Returns the time at which the queued sessions next check for free slots in other groups.
+    /// Returns the time at which the queued sessions next check whether another group is below its
+    /// `max_connections`.
     pub(super) fn next_look(&self) -> Option<Millis> {
         self.next_look
     }
 
-    /// Returns whether the queued sessions should now check for free slots in other groups. If so,
-    /// also schedules the next check.
+    /// Returns whether the queued sessions should now check whether another group is below its
+    /// `max_connections`. If so, also schedules the next check.
     pub(super) fn take_room_check(&mut self, now: Millis) -> bool {
         let is_due = self.next_look.take_if(|at| *at <= now).is_some() && !self.sessions.is_empty();
         if is_due {

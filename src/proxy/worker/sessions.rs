@@ -23,8 +23,9 @@ pub struct Sessions {
     arena: Arena,
     /// Scratch space for the arena indexes of the sessions whose timers are due.
     due: Vec<u32>,
-    /// The latest time at which this node was cut off from the cluster and after which the sticks
-    /// of all sessions were found valid. Later reviews skip the check for that cut-off.
+    /// The time of the latest cut-off from the cluster that needs no more handling, because the
+    /// sticks of all sessions have been found valid since. They are verified again only after a
+    /// newer cut-off.
     verified_cut_off: Option<Millis>,
 }
 
@@ -102,12 +103,13 @@ impl Sessions {
         }
     }
 
-    /// Handles the messages from other threads. If a stick or slot arrives for a session that no
-    /// longer waits for it, the stick or slot is released.
+    /// Handles the messages from other threads. If a message grants a stick or a connection slot to
+    /// a session that no longer waits for it, the stick or slot is released.
     pub(super) fn read_messages(&mut self, cx: &mut Context) {
         let messages = cx.shared.workers[cx.index].receive();
-        // Refresh the configuration after taking the messages. A reload publishes its configuration
-        // before it sends slots, and their sessions must see that configuration.
+        // Refresh the configuration after taking the messages. A reload that removes a group or its
+        // `max_connections` first publishes the new configuration, and then sends messages that
+        // wake the queued sessions. These sessions must see the new configuration.
         self.refresh_generation(cx);
         for message in messages {
             match message {
@@ -121,8 +123,8 @@ impl Sessions {
                 }
                 Message::Share(demand) => shares::evict_on_demand(self, cx, demand),
                 Message::Evict(need) => _ = udp::evict_for_need(self, cx, &need),
-                // Ignore freed slots while all connections are being reset, so that no queued
-                // session starts to connect.
+                // Ignore granted connection slots while all connections are being reset, so that no
+                // queued session starts to connect.
                 Message::Slot(..) if cx.shared.is_resetting_all.load(Ordering::SeqCst) => {}
                 Message::Slot(id, group) => {
                     if self.get(id).is_some_and(|it| it.awaits_slot(&group)) {
@@ -211,13 +213,14 @@ impl Sessions {
         }
     }
 
-    /// Moves queued sessions of new clients to other groups that now have free slots. The sessions
-    /// that have waited longest move first.
+    /// Moves queued sessions of new clients to other groups that are now below their
+    /// `max_connections`. The sessions that have waited longest move first.
     fn look_for_room(&mut self, cx: &mut Context) {
         let groups = cx.generation.groups.iter();
         let groups = groups.filter(|group| group.status() == Status::Up);
-        // Move no more sessions than there are free slots. In a cluster, a moved session takes its
-        // slot only after the move is committed, so the slots still look free meanwhile.
+        // Move no more sessions than the groups have room for. In a cluster, a moved session is
+        // counted in its new group only after the move is committed, so the room still looks free
+        // meanwhile.
         let mut free = groups
             .map(|group| group.counters.slots.free())
             .fold(0, u64::saturating_add);

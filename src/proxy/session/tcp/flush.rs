@@ -18,9 +18,9 @@ pub const RESET_PATIENCE: Duration = Duration::from_secs(5);
 const FLUSH_PAUSE_MS: (u32, u32) = (2, 100);
 
 impl Session<Tcp> {
-    /// Starts to wait until `survivor` has acknowledged the last bytes of the side that reset the
-    /// connection. Only then is `survivor` reset too, because an earlier reset would drop those
-    /// bytes.
+    /// Starts to pass on a reset to `survivor`, the side that has not reset the connection. The
+    /// session first waits until `survivor` has acknowledged all bytes, because an earlier reset
+    /// would drop them.
     pub(super) fn start_flush(&mut self, cx: &mut Context, survivor: Side) -> Step {
         let State::Own(Stage::Relaying(relay)) = self.state else {
             return Ok(());

@@ -49,8 +49,9 @@ impl HandedTransport for Tcp {
             Stage::ProxyHeader { deadline } => Handed::ProxyHeader { deadline },
             Stage::FirstMessage { deadline } => Handed::FirstMessage { deadline },
             Stage::Relaying(relay) => Handed::Relaying(Relay {
-                // Report keep-alive as unset while probing. The new process then either probes too,
-                // or restores the normal keep-alive settings.
+                // Report keep-alive as unset while the socket has the frequent probes for a failing
+                // server. The new process then either continues these probes, or restores the
+                // normal keep-alive settings.
                 has_keepalive: relay.has_keepalive && !session.is_probing(),
                 ..relay
             }),

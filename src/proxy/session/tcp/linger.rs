@@ -28,14 +28,16 @@ impl Tcp {
 }
 
 impl Session<Tcp> {
-    /// Ends a connection whose streams have both ended. A connection at a movable address first
-    /// waits until its last bytes are acknowledged.
+    /// Ends a connection whose streams have both ended. A connection at one of `movable_addresses`
+    /// first waits until its last bytes are acknowledged, because an evacuation cannot move a
+    /// closed socket.
     pub(super) fn finish(&mut self, cx: &mut Context) -> Step {
         if self.movable_address(cx).is_none() {
             return Err(self.normal_end());
         }
-        // Release the session's limits and server address before sending the FINs, because the
-        // client may reconnect as soon as it sees the close.
+        // Before sending the FINs, stop counting the session towards the connection limits, and
+        // stop tying the client to this server address. The client may reconnect as soon as it sees
+        // the close.
         self.claim = None;
         self.uncount_client(cx);
         self.release_slot(cx);

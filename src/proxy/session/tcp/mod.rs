@@ -3,7 +3,7 @@
 mod first_bytes; // handles PROXY protocol headers and reads the first message
 mod flush; // delivers the remaining bytes after one side has reset the connection
 mod handover; // copies the TCP state to the new process of an upgrade
-mod linger; // keeps a finished connection movable until its last bytes are acknowledged
+mod linger; // keeps an ended connection open for evacuation until its bytes are acknowledged
 mod relay;
 
 use std::io;
@@ -134,8 +134,8 @@ impl Session<Tcp> {
         self.route(cx)
     }
 
-    /// Ends a connection that still waits for a server, to make room for a smaller service at
-    /// `max_connections`.
+    /// Ends a connection that still waits for a server. At `max_connections`, this makes room for a
+    /// service that has fewer connections.
     pub fn evict(&mut self, cx: &mut Context) -> Step {
         let why = "max_connections is reached, and a service with fewer connections needs the room";
         Err(self.refuse_because(cx, End::QueueFull, &why))
@@ -352,8 +352,8 @@ impl Transport for Tcp {
             sockopt::set_socket_keepalive(socket, true)?;
             sockopt::set_tcp_keepcnt(socket, patience_s.div_ceil(interval_s) as u32)?;
             sockopt::set_tcp_keepintvl(socket, Duration::from_secs(interval_s))?;
-            // Set the idle time last, because this sends a probe at once if the connection has been
-            // idle for that long.
+            // Set the idle time last, because this sends a keep-alive probe at once if the
+            // connection has been idle for that long.
             Ok(sockopt::set_tcp_keepidle(socket, PROBE_INTERVAL)?)
         };
         // Ignore the result: setting the options fails only on a dead socket, which needs no

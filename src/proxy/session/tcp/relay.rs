@@ -21,8 +21,8 @@ use super::flush::RESET_PATIENCE;
 use super::{Relay, Stage, Tcp};
 
 /// The age of a connection at which keep-alive is enabled on the target's socket. Most connections
-/// end earlier, which saves five system calls. No probe is lost, because probes begin after a
-/// second at the earliest.
+/// end earlier, which saves five system calls. The delay does no harm, because the kernel sends the
+/// first keep-alive probe after a second at the earliest.
 const KEEPALIVE_AFTER: Duration = Duration::from_millis(900);
 
 /// How many times per `tcp_keepalive` interval a peer with unacknowledged data is checked.
@@ -147,8 +147,8 @@ impl Session<Tcp> {
         {
             return Err(end);
         }
-        // Extend the limit by any recent pause of this machine, because the kernel counts the pause
-        // as silence of the peers.
+        // Allow more silence if this machine was recently frozen, because the kernel counts the
+        // freeze as silence of the peers.
         let pause = cx.shared.clock.recent_pause(patience);
         let paused = pause.map_or(Duration::ZERO, |pause| pause.length);
         match self.judge_peers(patience + paused) {

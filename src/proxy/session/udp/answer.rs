@@ -72,8 +72,9 @@ impl Session<Udp> {
     /// Moves the session to the phase `next`, because the server has not refused its first
     /// datagrams. Clears the retry state.
     pub(super) fn end_trial(&mut self, cx: &Context, next: Phase) {
-        // Without `udp_responses`, treat the lack of a refusal as a success. A server that never
-        // answers has no other way to show that it has recovered.
+        // Without `udp_responses`, record a success for the target as soon as it has not refused
+        // the datagrams. A server that never answers has no other way to show that it has
+        // recovered.
         if self.transport.server.phase == Phase::Trial
             && self.transport.server.responses.is_none()
             && let Some(upstream) = self.upstream(&self.generation)
@@ -109,8 +110,8 @@ impl Session<Udp> {
     }
 
     /// Records an answer in the shared state of the target and group, so that other sessions see
-    /// that the server is alive. Unless this is the session's last answer, also ties the client's
-    /// next connections to this address of the host name.
+    /// that the server is alive. If the target is a host name, also makes the client's next
+    /// connections go to the same address, unless this is the session's last answer.
     fn share_answer(&mut self, cx: &mut Context, is_last: bool) {
         let generation = Rc::clone(&self.generation);
         let Some(upstream) = self.upstream(&generation) else {

@@ -41,7 +41,8 @@ pub struct HandedUdpClient {
     details: Option<Details>,
 }
 
-/// The parts of a UDP session that the earliest version with upgrades does not send.
+/// The later additions to a handed-over UDP session. They are missing if the old process of an
+/// upgrade runs a version that predates them.
 #[derive(Debug, Serialize, Deserialize)]
 struct Details {
     exchange: Exchange,
@@ -155,8 +156,9 @@ impl HandedUdpClient {
             interface: details.map_or(0, |it| it.interface),
             tag: details.map(|it| it.tag).unwrap_or_default(),
             calls: details.map(|it| it.calls.clone()).unwrap_or_default(),
-            // An older version sends no dialog state. Assume an open dialog, because the session
-            // may carry a call.
+            // The dialog state is missing if the old process runs a version that does not send it,
+            // or the session has no per-datagram key. Assume an open dialog, because the session
+            // may carry a SIP call.
             dialog: details.and_then(|it| it.dialog).unwrap_or(Dialog::Begun),
             server: self.server(cx.now),
             bytes_to_target: to_target.bytes,

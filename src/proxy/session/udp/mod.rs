@@ -1,5 +1,5 @@
-//! The UDP-specific part of a session. A UDP session consists of the datagrams between one address
-//! and port of a client and one address and port of this host.
+//! The UDP-specific part of a session. A UDP session usually consists of all datagrams between one
+//! address and port of a client and one address and port of this host.
 //!
 //! - `forward` passes datagrams in both directions, as `relay` does for TCP.
 //! - `answer` replaces the handshake. The server's first datagram is treated as an accepted
@@ -45,8 +45,8 @@ use crate::util::clock::Millis;
 
 pub use handover::HandedUdpClient;
 
-/// The maximum number of times that a session without a local port has another session evicted and
-/// retries.
+/// The maximum number of retries after a session has found no free local port. Before each retry,
+/// the worker tries to evict another session to free a port.
 const MAX_PORT_TRIES: u8 = 3;
 
 /// How long a new session waits for other workers to evict one of its client's sessions, if the
@@ -64,7 +64,8 @@ pub type Udp = Box<Datagrams>;
 
 #[derive(Debug)]
 pub struct Datagrams {
-    /// The listened port. Answers to the client are sent through this worker's socket of that port.
+    /// The listening port. Answers to the client are sent through this worker's socket of that
+    /// port.
     port: Arc<UdpPort>,
     /// The local address that the client sends its datagrams to.
     local: SocketAddr,
@@ -90,7 +91,7 @@ pub struct Datagrams {
     local_port: Option<LocalPort>,
     /// The group that the session last requested to leave, and the time of that request.
     asked: Option<(StickId, Millis)>,
-    /// How often the current connect has found no free local port.
+    /// The number of times that the current connect has found no free local port.
     port_tries: u8,
     /// The largest datagram size that is sent to the client with segmentation offload. See
     /// [`Path::max_segment`](crate::proxy::sockets::datagrams::Path::max_segment).
@@ -106,9 +107,9 @@ struct Server {
     exchange: Exchange,
     phase: Phase,
     header: Header,
-    /// Whether the server may have missed the session's only PROXY protocol header, because it was
-    /// refusing other sessions when the header was sent. If no answer arrives, the session gets a
-    /// new socket once the refusals have stopped.
+    /// Whether the server may have missed the session's only PROXY protocol header, because the
+    /// server was refusing other sessions when the header was sent. If no answer arrives, the
+    /// session starts again with a new socket and header once the refusals have stopped.
     may_lack_header: bool,
     /// Until this time, a one-way session keeps copies of its sent datagrams, so that refused ones
     /// can go to another server.
@@ -130,12 +131,12 @@ struct Server {
     /// Whether the session may have to leave its server soon. If so, it is re-evaluated each time
     /// before the client's datagrams are sent.
     is_watched: bool,
-    /// Whether the client's datagrams are queued instead of sent, while the session's first request
-    /// for another group is pending.
+    /// Whether the client's datagrams are queued instead of sent. This is the case while the stick
+    /// table decides on the session's first request to leave a dead server's group.
     holds_back: bool,
 }
 
-/// How far a UDP session has come, as far as the stick table is concerned.
+/// The progress of a UDP session, which determines how the stick table treats it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 enum Phase {
     /// The server has not answered yet. The stick table treats the session as connecting, and a new
@@ -301,7 +302,7 @@ impl Session<Udp> {
         }
     }
 
-    /// Returns whether a reload has removed the session's listened port.
+    /// Returns whether the session's listening port is closing, because of a reload or shutdown.
     pub(super) fn is_port_closing(&self) -> bool {
         self.transport.port.is_closing.load(Ordering::SeqCst)
     }

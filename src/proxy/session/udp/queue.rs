@@ -1,9 +1,9 @@
 //! Queues a UDP session's datagrams until they can be sent to a target.
 //!
 //! At the start of a session, and after a gap in a one-way stream, sent datagrams also stay in the
-//! queue briefly. If the server refuses them, they are sent to the next target. A datagram that may
-//! have been delivered is never sent again, so it is treated as refused only if an ICMP error
-//! quotes it.
+//! queue briefly. If the server refuses them, they are sent to the next target. To avoid
+//! duplicates, a datagram is sent again only if an ICMP error quotes it, which proves that it was
+//! not delivered.
 
 use crate::proxy::limits::buffered_bytes::BufferedBytes;
 use crate::proxy::sockets::datagrams::Datagram;

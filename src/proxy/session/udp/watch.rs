@@ -21,8 +21,9 @@ use crate::proxy::worker::Context;
 use crate::stick_table::route::StickTable;
 use crate::util::clock::Millis;
 
-/// The upper limit of `udp_timeout` while a shutdown or drain waits for the session. UDP clients do
-/// not signal that they have finished, so every session would otherwise wait for the whole timeout.
+/// The upper limit of `udp_timeout` during shutdown. It also applies to a session that balances
+/// each datagram separately, while its group is drained or disabled. UDP clients do not signal that
+/// they have finished, so the shutdown or drain would otherwise wait for the whole timeout.
 const SHORTENED_TIMEOUT: Duration = Duration::from_secs(2);
 /// The minimum time between two requests of one session for another group.
 const LEAVE_REQUEST_INTERVAL: Duration = Duration::from_millis(400);
@@ -108,8 +109,9 @@ impl Session<Udp> {
         cx.reactor.arm_by(self.id, next);
     }
 
-    /// Renews the stick of an unanswered session, or routes the session again if the stick is
-    /// outdated. If `keeps` is true, the session becomes one-way, and its stick will outlast it.
+    /// Renews the stick of a session whose server has not answered, or routes the session again if
+    /// the stick is outdated. If `keeps` is true, the server is assumed to receive without
+    /// answering, and the stick is kept after the session ends.
     fn confirm_entry(&mut self, cx: &mut Context, keeps: bool) -> Step {
         let generation = self.generation_in_force(cx);
         let stick = self.assignment.ok_or(End::NoGroup)?.stick;
@@ -149,8 +151,9 @@ impl Session<Udp> {
                 .is_some_and(|target| has_unsent(&target.socket))
     }
 
-    /// Preserves the stick of an unanswered session that is ending, so that the client keeps its
-    /// group. Skips this if the server may have refused the session, or a new session was evicted.
+    /// Preserves the stick of an ending session whose server never answered, so that the client
+    /// keeps its group. If the session is not yet known to be one-way, the stick is preserved only
+    /// if the server has not refused datagrams and the session was not evicted.
     pub(super) fn keep_entry(&mut self, cx: &Context, end: End) {
         let server = &self.transport.server;
         let is_kept = match server.phase {
@@ -203,9 +206,9 @@ impl Session<Udp> {
             .is_none_or(|at| at + LEAVE_REQUEST_INTERVAL <= cx.now)
     }
 
-    /// Handles the assignment of `group` to a session that has already had answers. If the group
-    /// differs from the previous one, logs the session as ended and restarts its counters, so that
-    /// the log has one line for each server.
+    /// Handles the stick table's choice of `group`. If the session has had answers from a different
+    /// group, logs the session as ended and restarts its counters, so that the log has one line for
+    /// each server.
     pub(super) fn note_new_group(&mut self, cx: &mut Context, group: StickId) {
         let exchange = self.transport.server.exchange;
         if exchange.last_answer().is_none() || self.group() == Some(group) {
@@ -226,8 +229,8 @@ impl Session<Udp> {
     fn flow(&mut self, cx: &Context) -> Flow {
         let mut exchange = self.transport.server.exchange;
         let has_choice = self.has_other_address(cx);
-        // Stop tying the client to this address of the host name if the server has not answered
-        // recently.
+        // If the server has not answered recently, let the client's next connections go to any
+        // address of the target's host name again.
         if has_choice && !is_recent(exchange.last_answer(), cx.now) {
             self.claim = None;
         }
@@ -273,15 +276,16 @@ impl Session<Udp> {
             target_answered: history.and_then(|it| it.answered_at()),
             target_refused: history.and_then(|it| it.refused_at()),
             failing,
-            // Treat the group of an unanswered session as not served if its address is gone from
-            // `discover`, or the port now belongs to another service. A one-way sender would not
-            // notice that another application has taken over the address.
+            // Make an unanswered session leave its group in two more cases: `discover` has given up
+            // the group's address, or the listening port now belongs to another service. A client
+            // that gets no answers would not notice that its datagrams reach the wrong application.
             is_served: self.is_served(cx)
                 && (Udp::is_established(self)
                     || !(group.is_some_and(|it| it.settings.is_gone()) || has_other_service)),
             has_other_service,
-            // Do not reroute a non-sticky session whose port was removed, because each query would
-            // just pick another group of the old configuration.
+            // Do not reroute a non-sticky session whose port a reload has removed. Such a session
+            // is still routed by the old configuration, so each query would just pick another of
+            // the old groups.
             can_follow: self.config().sticky
                 || self.generation_in_force(cx).number == cx.generation.number,
             is_replaced: has_choice && self.is_replaced(cx),
@@ -321,9 +325,13 @@ impl Session<Udp> {
         })
     }
 
-    /// Returns whether it is useful to request another group now. It is not for a known client of a
-    /// group that an operator drains, because that client would get none. It is not for
-    /// per-datagram balancing either, because `udp::spread` skips failed groups itself.
+    /// Returns whether the session should request another group now. Returns false if:
+    /// - the session balances each datagram separately, because `udp::spread` skips failed groups
+    ///   itself;
+    /// - the session's last request was very recent;
+    /// - an operator or the configuration drains or disables the group, and the client is not new,
+    ///   because the stick table would not move such a client;
+    /// - no other group is available.
     fn can_leave(&self, cx: &Context, group: &Group, is_movable: bool) -> bool {
         let passed_over = [&self.tried[..], &[group.stick_id]].concat();
         self.transport.tag != Tag::SPREAD
@@ -390,7 +398,8 @@ impl Session<Udp> {
                 .any(has_answered)
     }
 
-    /// Returns whether no TCP connection is open and no UDP server has answered recently.
+    /// Returns whether only UDP sessions without answers remain: no TCP connection is open, and no
+    /// UDP server has answered recently. A shutdown need not wait for such sessions.
     fn are_only_senders_left(cx: &Context) -> bool {
         let answers = |group: &Group| is_recent(group.counters.udp_answer.get(), cx.now);
         cx.shared.connections.open() <= cx.shared.udp.open()

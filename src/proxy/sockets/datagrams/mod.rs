@@ -39,8 +39,10 @@ pub fn prepare(socket: &OwnedFd, buffer_bytes: usize) {
 }
 
 /// Makes a socket report ICMP errors and the traffic class of each datagram. The errors must then
-/// be read with [`Receiver::receive_errors`]. So the new process of an upgrade calls this only
-/// after the commit, when the old process no longer uses the socket.
+/// be read with [`Receiver::receive_errors`].
+///
+/// In an upgrade, the new process calls this only once the old process can no longer take the
+/// socket back, because the old process may not read such errors.
 pub fn report_details(socket: &OwnedFd, is_ipv6: bool) {
     sys::report_icmp_errors(socket, is_ipv6);
     let _ = sys::set_int(socket, libc::IPPROTO_IP, libc::IP_RECVTOS, 1);

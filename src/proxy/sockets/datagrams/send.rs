@@ -43,8 +43,8 @@ pub struct Sent {
     pub bytes: u64,
     /// The number of datagrams that were dropped because the kernel did not accept them.
     pub dropped: u64,
-    /// The error that stopped the batch, if the receiver refuses datagrams or is unreachable.
-    /// Datagrams after the first `datagrams + dropped` were not sent.
+    /// The error that stopped the batch, if the socket is connected and its peer refuses datagrams
+    /// or is unreachable. Datagrams after the first `datagrams + dropped` were not sent.
     pub error: Option<Errno>,
 }
 

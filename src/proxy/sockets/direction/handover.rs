@@ -42,8 +42,9 @@ impl HandedDirection {
         }
     }
 
-    /// Adds to this direction's buffer the bytes that the socket copies of an evacuation cannot
-    /// hold. `from` and `to` belong to the sending and the receiving socket.
+    /// Adds the bytes that an evacuation cannot copy as part of the sockets to this direction's
+    /// buffer. `from` has such bytes of the sender's socket, and `to` has those of the receiver's
+    /// socket.
     ///
     /// If the direction had ended but the receiver has not got everything, its flow is set back to
     /// `ending`. The direction must not have a pipe.
