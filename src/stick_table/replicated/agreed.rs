@@ -14,8 +14,8 @@ use crate::groups::saved_groups::Label;
 use crate::groups::{Status, StickId};
 use crate::stick_table::{Expirations, ServiceExpirations};
 
-/// The maximum length of [`Agreed::fences`]. Further fences are listed once all nodes have applied
-/// the earlier ones.
+/// The maximum length of [`Agreed::fences`], the list of changes that wait until all nodes have
+/// applied them. Further changes are listed once the earlier ones are confirmed.
 pub(super) const MAX_FENCES: usize = 1024;
 
 /// The settings, group statuses and members that the cluster has agreed on, as of one log index.
@@ -30,22 +30,23 @@ pub(crate) struct Agreed {
     pub max_entries: u64,
     /// The agreed `stick_table_full` setting.
     pub full: StickTableFull,
-    /// Every group that a present member has configured, plus removed groups that still have
-    /// sticks.
+    /// Every group that a member has configured, ignoring members that were declared absent. A
+    /// removed group stays here while it has sticks, or while some node may still use it.
     pub groups: BTreeMap<StickId, AgreedGroup>,
     /// The members that have sent their configuration.
     pub members: BTreeMap<NodeId, AgreedMember>,
     /// The rank of each backup group whose rank is above 1. Such a group is used only after the
     /// backups of lower rank.
     pub backup_ranks: BTreeMap<StickId, BackupRank>,
-    /// The status of each group that an operator has drained or disabled by command. Orders given
-    /// by health checks (holds) are not included.
+    /// The status of each group that an operator has drained or disabled by command. Groups that
+    /// are kept out by a health check with `rise = "manual"` are not included.
     pub ordered: BTreeMap<StickId, Status>,
     /// The statuses that the health checks have given to groups. A group that is not listed is Up.
     pub health_statuses: Vec<HealthStatus>,
-    /// The log indexes of changes that take full effect only when no node can still use the older
-    /// state, as confirmed by [`Op::Passed`](super::ops::Op::Passed). The list is ascending,
-    /// without duplicates, and has at most 1,024 indexes.
+    /// The log indexes of changes that wait until no node can still route by the older state, which
+    /// [`Op::Passed`](super::ops::Op::Passed) confirms. These changes are disabled groups, removed
+    /// sticks, and a new `expiration`. The list is ascending, without duplicates, and has at most
+    /// 1,024 indexes.
     pub fences: Vec<Index>,
 }
 
@@ -81,8 +82,8 @@ impl Agreed {
     }
 
     /// Returns whether failing health checks are the only reason why the group is not Up. Returns
-    /// `false` if a configuration file or an operator also keeps the group out, or if a present
-    /// member lacks the group.
+    /// `false` if a configuration file or an operator also keeps the group out, or if a member
+    /// lacks the group. Members that were declared absent are ignored.
     pub fn is_out_by_checks(&self, group: StickId) -> bool {
         let intended = self
             .intended(group)
@@ -103,8 +104,9 @@ impl Agreed {
         of_group.fold(Status::Up, |worst, it| worst.max(it.status))
     }
 
-    /// Yields, for each present member, the group's status by that member's configuration and by
-    /// operators' orders. Yields `None` for a member that lacks the group.
+    /// Yields the group's status on each member without regard to health checks: the more severe of
+    /// the configured status and an operator's drain or disable order. Yields `None` for a member
+    /// that lacks the group. Skips members that were declared absent.
     fn intended(&self, group: StickId) -> impl Iterator<Item = Option<Status>> {
         let present = self.members.values().filter(|member| member.present);
         let ordered = *self.ordered.get(&group).unwrap_or(&Status::Up);
@@ -118,21 +120,21 @@ impl Agreed {
     }
 }
 
-/// The replicated state that workers do not need, and that is therefore kept out of [`Agreed`]: the
-/// roles of nodes, operators' orders, and the labels and addresses of groups.
+/// The replicated state other than the sticks and [`Agreed`]: the roles of nodes, operators' drain
+/// and disable orders, and the numbers and server addresses of groups.
 #[derive(Debug, Default)]
 pub(crate) struct Roles {
     /// The number of members, including those that have not sent a configuration.
     pub members: usize,
     pub witnesses: BTreeSet<NodeId>,
     pub registered: BTreeSet<NodeId>,
-    /// The nodes that have served clients without a leader, and have not yet added all those
-    /// clients to the log.
+    /// The nodes that serve clients without a leader, or have done so and have not yet added all
+    /// those clients to the log.
     pub claiming: BTreeSet<NodeId>,
     /// The nodes that have just started (not by an upgrade), and have not served a client yet.
     pub starting: BTreeSet<NodeId>,
-    /// The last drain, disable or enable order for each group, keyed by the group's identity
-    /// ([`GroupOrder::group`](super::ops::GroupOrder::group)).
+    /// The last drain, disable or enable order for each group. The key is a hash of the group's
+    /// name or targets ([`GroupOrder::group`](super::ops::GroupOrder::group)).
     pub orders: BTreeMap<u64, LoggedOrder>,
     pub labels: Labels,
     pub addresses: Addresses,
@@ -147,14 +149,15 @@ pub(crate) struct Roles {
 #[derive(Clone, Debug)]
 pub(crate) struct LogView {
     pub agreed: Arc<Agreed>,
-    /// The roles of nodes and the operators' orders. They are at least as recent as `agreed`.
+    /// The roles of nodes, and operators' drain and disable orders. They are at least as recent as
+    /// `agreed`.
     pub roles: Arc<Roles>,
     /// The newest command version that every member supports.
     pub version: u16,
 }
 
-/// For each stick id, the label (the group's number, name and targets) that a node last wrote to
-/// the log.
+/// For each group, the [`Label`] that a node last wrote to the log: the group's number in that
+/// node's configuration, and hashes of the group's name and targets.
 pub(crate) type Labels = Arc<BTreeMap<StickId, Logged<Label>>>;
 
 /// For each host name among the groups' targets, the IP address that all nodes use.
@@ -164,8 +167,8 @@ pub(crate) type Addresses = Arc<BTreeMap<GroupName, Logged<IpAddr>>>;
 pub(crate) const MAX_NAMES: usize = 8_192;
 
 impl Roles {
-    /// Returns the group number that operators see for a stick id: the number in the configuration
-    /// of the node that last wrote the group's label to the log.
+    /// Returns the number under which operators see the group `id`. This is the number from the
+    /// configuration of the node that last wrote the group's [`Label`] to the log.
     pub fn number_of(&self, id: StickId) -> GroupId {
         self.labels
             .get(&id)
@@ -178,7 +181,8 @@ impl Roles {
 pub struct AgreedGroup {
     /// The most severe status that a configuration, an operator or a health check gives the group.
     pub status: Status,
-    /// Whether the group may get new clients: it is Up, and every present member has configured it.
+    /// Whether the group may get new clients. It must be Up, and must be in the configuration of
+    /// every member, except those declared absent.
     pub takes_new: bool,
     /// The group's weight, which determines its share of new clients.
     pub weight: u32,
@@ -196,11 +200,12 @@ pub(crate) struct AgreedMember {
     /// Whether the member's configuration is used to decide the statuses of groups. It becomes
     /// `false` when the member has been silent for so long that the leader declares it absent.
     pub present: bool,
-    /// The log index at which the member was last unregistered, which ended its holds on sticks; 0
-    /// if that never happened.
+    /// The log index at which the member was last unregistered, or 0 if that never happened. At
+    /// that index, the member's open connections stopped keeping sticks from expiring.
     pub unregistered_at: Index,
-    /// Whether the log relies on this member to report its open connections. A member registers by
-    /// sending its configuration, or by sending `Op::Hold` after it was unregistered.
+    /// Whether the cluster relies on this member to report its open connections. A member registers
+    /// by sending its configuration. After it was unregistered, an `Op::Hold` also registers it
+    /// again.
     pub is_registered: bool,
     /// The configuration that the member last sent.
     pub config: Arc<MemberConfig>,

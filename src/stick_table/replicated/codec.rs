@@ -411,7 +411,8 @@ fn get_op(reader: &mut Reader<'_>) -> Result<Op> {
         34 => {
             let mut config = get_member_config(reader)?;
             get_details(reader, &mut config)?;
-            // Reject a configuration without details, because that is always encoded as kind 8.
+            // Reject a configuration that uses none of the fields added in command version 4,
+            // because such a configuration is always encoded as kind 8.
             if !config.has_details() {
                 return Err(Malformed::OutOfRange);
             }
@@ -447,7 +448,8 @@ fn get_op(reader: &mut Reader<'_>) -> Result<Op> {
     })
 }
 
-/// This and the next two constants are the bits in the flags byte of an encoded [`AssignedEntry`].
+/// The bit in the flags byte of an encoded [`AssignedEntry`] that is set if the entry has a
+/// `slice`.
 const HAS_SLICE: u8 = 1;
 const CREATED: u8 = 2;
 const PROVISIONAL: u8 = 4;

@@ -14,8 +14,8 @@ use crate::stick_table::{ClientIp, KeyRef, Visits};
 /// [`HELD`](super::replica::HELD).
 const LATEST_EXPIRY: u64 = u64::MAX - 1;
 
-/// A special value of [`Entry::maker`]: the time of the client's last activity is unknown. The node
-/// that served this client without a leader crashed before it added the client to the log.
+/// A special value of [`Entry::maker`], which means that the time of the client's last activity is
+/// unknown. A node served this client without a leader, and lost that time in a crash.
 pub(super) const USE_UNKNOWN: u8 = u8::MAX;
 
 /// The stage of a stick's life cycle.
@@ -38,8 +38,9 @@ pub(in crate::stick_table) enum EntryState {
     /// The stick's server is dead. Each node must report whether the client has open connections
     /// there. If no node has any, the client gets another group.
     Stranded,
-    /// The stick's server works, but another group suits the client better. The client gets that
-    /// group if no node reports open connections of the client.
+    /// The client should leave its group, because a preferred group is available or the server's
+    /// address is no longer in DNS. The client gets another group if no node reports open
+    /// connections of the client.
     Leaving,
     /// An operator is moving the client to another group. The move happens if no node reports open
     /// connections of the client.
@@ -62,8 +63,9 @@ pub(in crate::stick_table) struct Entry {
     pub serial: u64,
     /// The log time at which the stick expires, unless a node holds it for open connections.
     pub expires: LogTime,
-    /// A bit mask with one bit per member. For an active stick: the members that hold it for open
-    /// connections. For a provisional stick: the members that are connecting with it.
+    /// A bit mask with one bit per member. While the stick has no established connection yet, it
+    /// shows the members that are connecting with the stick. Afterwards it shows the members that
+    /// have reported open connections, which keep the stick from expiring.
     pub nodes: u64,
     /// The log index at which the stick was marked for removal, or at which its idle check (a query
     /// to all nodes for open connections) began. 0 if neither applies.
@@ -73,11 +75,12 @@ pub(in crate::stick_table) struct Entry {
     /// How much the client has used the service, which decides the order of eviction. Sticks from
     /// command versions that did not record this have [`Visits::Regular`].
     pub visits: Visits,
-    /// For a provisional stick: the member that may move the stick to another group, as the number
-    /// of its bit in `nodes`. That bit is always set. For other sticks, only the value
-    /// [`USE_UNKNOWN`] has a meaning.
+    /// Until a connection is established: the member that created the stick or took over that role,
+    /// as the number of its bit in `nodes`. That bit is always set, and no other member may move
+    /// the stick to another group. Afterwards, only the value [`USE_UNKNOWN`] has a meaning.
     pub maker: u8,
-    /// The tag of the snapshot that the stick was restored from, or 0. See `TableState::restored`.
+    /// A tag that shows which snapshot restore wrote this stick, or 0 if the log created it. A
+    /// restore uses the tag to find the sticks that its snapshot lacks.
     pub restored: u8,
 }
 
@@ -133,7 +136,8 @@ impl ListedEntry for Entry {
 }
 
 impl Entry {
-    /// Returns the bit mask of the members that hold this stick, keeping it from expiring.
+    /// Returns the bit mask of the members that have reported open connections with this stick.
+    /// These members "hold" the stick: they keep it from expiring.
     pub fn holders(&self) -> u64 {
         match self.state {
             EntryState::Active => self.nodes,
@@ -165,7 +169,8 @@ impl Entry {
     }
 
     /// Starts an idle check at log index `index`: each node must report whether the client has open
-    /// connections there. `why` becomes the stick's state. No node may be holding the stick.
+    /// connections there. `why` becomes the stick's state. The stick must have no reported open
+    /// connections.
     pub fn start_idle_check(&mut self, why: EntryState, index: Index) {
         debug_assert!(
             self.state == EntryState::Active && self.nodes == 0 || self.is_under_idle_check()
@@ -195,9 +200,9 @@ impl Entry {
         self.expires = self.expires.max(after(from, by_ms));
     }
 
-    /// Removes `members` (a bit mask) from the users of a provisional stick. At least one user must
-    /// remain. If the member that may move the stick (`maker`) is removed, a remaining user takes
-    /// over that role.
+    /// Removes `members` (a bit mask) from the nodes that are connecting with a new stick. At least
+    /// one such node must remain. If the member that may move the stick (`maker`) is removed, a
+    /// remaining node takes over that role.
     pub fn remove_users(&mut self, members: u64) {
         debug_assert!(self.is_provisional() && self.nodes & !members != 0);
         self.nodes &= !members;
@@ -262,8 +267,10 @@ pub(super) fn after(time: LogTime, by_ms: u64) -> LogTime {
     LogTime(time.0.saturating_add(by_ms).min(LATEST_EXPIRY))
 }
 
-/// Returns how long a client has been idle at `time`, derived from its stick's expiry time and
-/// lifetime. Returns `Duration::MAX` if the command `version` is older than [`EXCHANGES`]: those
+/// Returns how long a client has been idle at `time`. This is derived from the expiry time and the
+/// lifetime of the client's stick.
+///
+/// Returns `Duration::MAX` if the command `version` is older than [`EXCHANGES`], because those
 /// versions treat every further connection as a return after a long pause.
 pub(super) fn pause_before(
     time: LogTime,

@@ -16,13 +16,13 @@ pub(super) const MAX_DRAINS: usize = 16;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct StatusHistory {
-    /// The log index of the last change of the agreed state after which the group was Disabled; 0
-    /// if it never was.
+    /// The last log index at which the group's status was recorded as Disabled, or 0 if it never
+    /// was. The status is recorded at every change of the agreed state.
     pub disabled_at: Index,
     pub draining_since: Option<LogTime>,
-    /// The finished drains, oldest first. Each is shorter than the one before it: an earlier drain
-    /// is dropped if a later one is at least as long, because the later drain ends all the same
-    /// connections.
+    /// The finished drains, oldest first. Each is shorter than the one before it. An earlier drain
+    /// is dropped if a later one lasted at least as long, because the later drain would close every
+    /// connection that the earlier one would.
     pub drains: Vec<Drain>,
 }
 

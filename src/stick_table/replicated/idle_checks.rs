@@ -1,9 +1,10 @@
 //! Idle checks: they find out whether any node has open connections of a client.
 //!
 //! A node routes known clients by its own replica, and reports their activity to the log only a few
-//! times per `expiration`. So the log does not always show which sticks are in use. That must be
-//! certain before a stick is evicted from a full table, or the client of a dead server gets another
-//! group. In those cases the state machine marks the stick:
+//! times per `expiration`. So the log does not always show which sticks are in use. But a stick
+//! must certainly be idle before a full table evicts it, or before its client changes to another
+//! group (for example because its server is dead). In those cases the state machine marks the
+//! stick:
 //!
 //! 1. From that log index on, no node uses the stick without a lookup through the log.
 //! 2. Each node that has open connections of the client holds the stick ([`Op::Hold`]). Every node
@@ -34,12 +35,13 @@ use crate::stick_table::listing::ListedEntry;
 use crate::stick_table::store::StoredEntry;
 use crate::stick_table::{Key, Visits};
 
-/// The number of eviction candidates in a full table whose idle checks are started together, before
-/// their room is needed.
+/// The number of sticks that a full table prepares for eviction at once, before their room is
+/// needed. For each of them, all nodes are asked whether the client has open connections.
 pub(super) const IDLE_CHECKS_AT_ONCE: usize = 256;
 
-/// An upper bound for the duration of a lease plus the time that an activity report takes to reach
-/// the log.
+/// An upper bound for the duration of a lease, plus the time that a node's report of client
+/// activity takes to reach the log. It is part of the wait for a node that does not answer an idle
+/// check.
 const LAST_LEASE_MS: u64 = 2_000;
 
 /// The sticks for which one node must report whether their clients have open connections there.
@@ -108,8 +110,8 @@ impl Replica {
     /// Returns the sticks that `node` still has to check for open connections, or `None` if there
     /// are none.
     pub fn idle_check(&self, node: NodeId) -> Option<IdleCheck> {
-        // Read the applied index first: a log entry that is being applied right now may not have
-        // marked all its sticks yet.
+        // Read the applied index before the list of sticks to check. A log entry that is being
+        // applied right now may not have added all its sticks to that list yet.
         let upto = self.applied();
         let marked = self.idle_checks.lock();
         let checked = marked.checked.get(&node).copied().unwrap_or_default();
@@ -129,8 +131,9 @@ pub(super) struct LaggingNodes {
     /// Idle checks that began at or before this log index are complete, even if some node has not
     /// answered.
     pub overdue: Index,
-    /// The highest log index up to which some node has answered the idle checks, and the log time
-    /// at which that was noted. After a waiting period, this index becomes `overdue`.
+    /// The highest log index up to which any node has answered the idle checks, paired with the log
+    /// time at which this value was stored. If the other nodes do not answer within a waiting
+    /// period after that time, the checks up to this index complete without them.
     pub latest_check: Option<(Index, LogTime)>,
 }
 
@@ -171,16 +174,18 @@ impl TableState {
         self.lagging.latest_check = latest.filter(is_new).map(|latest| (latest, time));
     }
 
-    /// Returns whether the idle check that began at log index `marked_at` is complete: all
-    /// registered nodes have answered, or the wait for lagging nodes is over.
+    /// Returns whether the idle check (a query to all nodes for open connections) that began at log
+    /// index `marked_at` is complete. It is complete when all registered nodes have answered, or
+    /// when the wait for lagging nodes is over.
     pub(super) fn is_idle_check_complete(&self, marked_at: Index) -> bool {
         let mut members = self.agreement.members.values();
         marked_at <= self.lagging.overdue
             || members.all(|member| !member.is_registered || member.checked >= marked_at)
     }
 
-    /// Evicts one answered client to make room, from the first service in `giving_way` that has a
-    /// candidate. Also starts idle checks for the next candidates.
+    /// Evicts one stick to make room, from the first service in `giving_way` that has a candidate.
+    /// UDP clients that no server has answered are not candidates here. Also asks all nodes to
+    /// check the next candidates for open connections.
     ///
     /// Fails with `Outcome::Full` if there is no candidate, and with `Outcome::Fenced` if the
     /// candidate is not yet known to be idle.
@@ -238,8 +243,9 @@ impl TableState {
         self.with_entry(key, |state, shard, at, slot| {
             let entry = shard.entry(slot);
             let is_same = entry.version == version && sender.is_current && !entry.is_removed();
-            // Since `STATUS_HISTORY`, a provisional stick is not treated as in use. Otherwise
-            // overlapping connect attempts would keep a new client at the dead server for ever.
+            // Since command version `STATUS_HISTORY`, connections that are still connecting do not
+            // count as use of the stick. Otherwise overlapping connect attempts would keep a new
+            // client at the dead server for ever.
             let is_in_use =
                 entry.is_held() || (entry.is_provisional() && state.rules < STATUS_HISTORY);
             let is_dead = state.agreement.agreed.is_out_by_checks(entry.group);

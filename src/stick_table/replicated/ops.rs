@@ -30,12 +30,12 @@ pub const IDLE_CHECKS: u16 = 2;
 /// [`Op::Unreached`] also applies to sticks without an established connection.
 pub(super) const STATUS_HISTORY: u16 = 3;
 
-/// The first command version that distinguishes UDP clients whom no server has answered. It added
-/// [`Op::AssignUnanswered`] and [`Op::RenewUnanswered`].
+/// The first command version that gives special treatment to UDP clients that no server has
+/// answered. It added [`Op::AssignUnanswered`] and [`Op::RenewUnanswered`].
 pub(super) const UNANSWERED_CLIENTS: u16 = 3;
 
-/// The command version that added [`Op::Exchanged`]. From this version on, a second connection
-/// alone does not make a client [`Visits::Regular`].
+/// The command version that added [`Op::Exchanged`]. From this version on, a second connection is
+/// not enough to make a client [`Visits::Regular`], the rank that is evicted last.
 pub(super) const EXCHANGES: u16 = 3;
 
 /// The command version that added [`Op::Claim`], [`Op::Claiming`] and [`Op::Expire`].
@@ -63,12 +63,13 @@ pub(crate) const QUESTIONS: u16 = 3;
 pub(super) const STARTS: u16 = 4;
 
 /// The first command version in which the state machine itself applies operators' drain and disable
-/// orders. Nodes send each group with its identity, and with a status that ignores those orders.
-/// This version also added [`Op::DerivedOrder`].
+/// orders. A node's configuration therefore gives each group's status without those orders, and
+/// includes [`MemberGroup::identity`]. This version also added [`Op::DerivedOrder`].
 pub(crate) const APPLIED_ORDERS: u16 = 4;
 
-/// The command version that added [`Op::FailOver`] and the ranks of backup groups. It also
-/// distinguishes orders given by health checks (holds) from operators' orders.
+/// The command version that added [`Op::FailOver`] and the ranks of backup groups. It also records
+/// whether a drain or disable order came from an operator, or from a health check with
+/// `rise = "manual"`.
 pub(crate) const FAILOVERS: u16 = 4;
 
 /// The first command version in which each service has its own `expiration`, and in which a full
@@ -79,12 +80,12 @@ pub(crate) const SHARES: u16 = 4;
 /// also cancels an operator's pending move of the client.
 pub(super) const IMPORTS: u16 = 4;
 
-/// The first command version in which a node without a leader chooses groups by hashing their stick
-/// ids. Older nodes hash the groups' numbers.
+/// The first command version in which a node without a leader chooses a client's group by hashing
+/// each group's [`StickId`]. Older versions hash the group numbers from the configuration.
 pub(super) const HASHED_STICK_IDS: u16 = 4;
 
-/// A placeholder for the stick id in [`Op::Order`]. It matches no group, so an enable order does
-/// not override the status in any member's configuration.
+/// A group id that matches no group, for the `number` field of [`Op::Order`]. With this id, an
+/// order to enable a group does not override the status in any member's configuration.
 pub(crate) const NO_GROUP: StickId = StickId(u32::MAX);
 
 /// One command of the Raft log: operations from one node, applied in order at a single log index.
@@ -92,8 +93,9 @@ pub(crate) const NO_GROUP: StickId = StickId(u32::MAX);
 pub(crate) struct Batch {
     /// The node that proposed the batch.
     pub from: NodeId,
-    /// The id of the proposing process, a random number drawn at each start. Operations from an
-    /// earlier process of the node can no longer hold or move sticks.
+    /// The id of the proposing process, a random number drawn at each start. Once the node has a
+    /// newer process, late operations of the old one can no longer move sticks or report open
+    /// connections.
     pub boot: u64,
     pub ops: Vec<Op>,
 }
@@ -127,8 +129,8 @@ pub(crate) enum Op {
         /// The version that the stick must still have.
         version: Index,
     },
-    /// Reports that this node has long-lived connections of the client. The stick does not expire
-    /// until the node releases it or is unregistered.
+    /// Reports that the client has open connections on this node. The node then "holds" the stick:
+    /// the stick does not expire until the node sends [`Op::Release`] or is unregistered.
     Hold {
         key: Key,
         /// The version that the stick must still have.
@@ -156,8 +158,9 @@ pub(crate) enum Op {
     /// Stores the node's configuration, and registers the sending process as the node's current
     /// process.
     SetConfig(MemberConfig),
-    /// Unregisters a process, which ends all its holds on sticks. The leader proposes this for a
-    /// node that has gone silent. A process also proposes it to reset its own holds.
+    /// Unregisters a process, so that its open connections no longer keep sticks from expiring. The
+    /// leader proposes this for a node that has gone silent. A process also proposes it for itself,
+    /// before it reports its open connections afresh.
     Unregister {
         /// The node to unregister.
         node: NodeId,
@@ -173,8 +176,8 @@ pub(crate) enum Op {
     /// Confirms that no node still routes by a state older than this log index: each node has
     /// either applied the index or lost its lease.
     Passed(Index),
-    /// Reports that the node has routed another connection of a known client by its replica.
-    /// Clients that return are evicted later from a full table.
+    /// Reports that the node has routed another connection of a known client by its replica. A full
+    /// table evicts returning clients later than clients that came only once.
     Returned {
         key: Key,
         /// The version that the stick must still have.
@@ -190,13 +193,13 @@ pub(crate) enum Op {
         /// The version that the stick must still have.
         version: Index,
     },
-    /// Answers the idle checks up to this log index
-    /// ([`Replica::idle_check`](super::Replica::idle_check)). The node confirms that it has sent
-    /// [`Op::Hold`] for every checked stick that has open connections there.
+    /// Confirms that the node has checked for open connections all the sticks that were marked for
+    /// such a check up to this log index ([`Replica::idle_check`](super::Replica::idle_check)). The
+    /// node has sent [`Op::Hold`] for each of these sticks that has open connections.
     Checked(Index),
     /// Like [`Op::Assign`], but for a UDP session. A new client is recorded as unanswered until a
-    /// node holds, renews or releases its stick. An unanswered client never causes the eviction of
-    /// an answered client.
+    /// node reports that a server has answered it. Its address may be forged, so until then it
+    /// causes the eviction only of other unanswered clients.
     AssignUnanswered {
         client: ClientKey,
         /// The group to use if the client needs a new stick.
@@ -221,43 +224,49 @@ pub(crate) enum Op {
         activity: LogTime,
     },
     /// Adds a client that the node has served without a leader. The outcome is the stick that
-    /// applies from now on. Its `created` flag is set only if this claim has replaced a group that
-    /// another node gave the client meanwhile.
+    /// applies from now on.
+    ///
+    /// In that outcome, `created` has a special meaning: another node gave the client a different
+    /// group meanwhile, and this operation has replaced that group.
     Claim(Box<Claim>),
     /// Reports that a stick has expired by the clock of a node without a leader, while log time was
     /// not advancing. The stick then expires soon, unless it has changed or is used again.
     Expire {
         key: Key,
-        /// The serial that the stick must still have.
+        /// The serial (the stick's unique sequence number) that the stick must still have.
         serial: u64,
         /// The expiry time that the stick must still have.
         expires: LogTime,
     },
-    /// Stores an operator's drain, disable or enable order, which applies on all nodes.
+    /// Stores an order to drain, disable or enable a group on all nodes. The order comes from an
+    /// operator, or from a health check with `rise = "manual"`.
     Order {
         order: GroupOrder,
-        /// The stick id of the group. An enable order sets this group to Up in every member's
-        /// configuration.
+        /// The group's id in the stick table. If the order enables the group, the group with this
+        /// id is set to Up in every member's stored configuration.
         number: StickId,
     },
-    /// Stores a drain, disable or enable order that a node has generated itself, for example to end
-    /// an order given without `--keep`. It never replaces a newer order, however late it arrives.
+    /// Stores a drain, disable or enable order that a node has generated without an operator's
+    /// command. For example, a reload ends the orders given without `--keep`. This operation never
+    /// replaces a newer order, however late it arrives.
     DerivedOrder {
         order: GroupOrder,
-        /// The operation does nothing if the log has an order for the group after this index.
+        /// The operation does nothing if the group got another drain, disable or enable order after
+        /// this log index.
         seen: Index,
     },
     /// Declares the sending node a witness: it has no configuration, and is left out of majorities
     /// for settings.
     Witness,
-    /// Announces whether the node has served clients without a leader that it has yet to add to the
-    /// log with [`Op::Claim`].
+    /// Announces whether the node still has to add clients to the log with [`Op::Claim`]. This is
+    /// `true` while the node serves without a leader, and afterwards until the log has all the
+    /// clients from that time.
     Claiming(bool),
     /// Announces whether the node has just started (not by an upgrade) and has not served a client
     /// yet.
     Starting(bool),
-    /// Stores the label (number, name and targets) that the node's configuration gives each stick
-    /// id.
+    /// Stores the [`Label`] of each group: its number in the node's configuration, and hashes of
+    /// its name and targets.
     Labels(Vec<(StickId, Label)>),
     /// Sets the IP address that all nodes use for a host name.
     Address {
@@ -266,9 +275,9 @@ pub(crate) enum Op {
         /// The operation does nothing if the host name's address was set after this log index.
         seen: Index,
     },
-    /// Lets a known client leave its group, because another group suits it better. The next
-    /// [`Op::Assign`] gives the client the group proposed there, if the client has no open
-    /// connection on any node.
+    /// Lets a known client leave its group, because a preferred group is available or the server's
+    /// address is no longer in DNS. If the client has no open connection on any node, the next
+    /// [`Op::Assign`] gives the client the group that it proposes.
     Leave {
         key: Key,
         /// The version that the stick must still have.
@@ -278,7 +287,7 @@ pub(crate) enum Op {
         at_once: bool,
     },
     /// Gives a client another group without waiting for its next connection. Applies only if the
-    /// client has to leave its current group.
+    /// client has to leave its current group, for example because that group is Disabled.
     FailOver {
         key: Key,
         /// The version that the stick must still have.
@@ -305,8 +314,8 @@ pub(crate) enum Op {
     /// and reports success as [`Outcome::Done`].
     Import {
         stick: ImportedStick,
-        /// Whether this is a retry, so that the idle check for the client has begun already. If the
-        /// client has connected since then, it keeps its group.
+        /// Whether this is a retry, which means that the nodes were already asked for the client's
+        /// open connections. If the client has connected since then, it keeps its group.
         is_repeated: bool,
     },
     /// Asks all nodes to count open connections, and to reply with [`Op::Answer`]. The replicated
@@ -331,7 +340,7 @@ pub(crate) enum Op {
 pub struct Discovered {
     pub(crate) service: ServiceId,
     pub(crate) ip: IpAddr,
-    /// The stick id of the group that was created for this address.
+    /// The group that was created for this address.
     pub(crate) group: StickId,
     /// Whether the node's last lookup of the `discover` name still returned this address.
     pub(crate) is_listed: bool,
@@ -352,22 +361,24 @@ pub(crate) struct Logged<T> {
     pub at: Index,
 }
 
-/// The drain, disable or enable orders that operators have given for one group.
+/// The drain, disable or enable orders for one group. They come from operators, or from a health
+/// check with `rise = "manual"`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct GroupOrder {
-    /// The group's identity: an id that stays the same when the group is renumbered.
+    /// Identifies the group, normally by a hash of its name, or of its targets if it has no name.
+    /// Renumbering the group does not change this hash.
     pub(crate) group: u64,
     pub(crate) status: Option<Status>,
-    /// The status ordered with `--keep`. It applies again when an order without `--keep` ends.
+    /// The status that was set with `--keep`, or by a health check. It applies again when a drain
+    /// or disable without `--keep` ends.
     pub(crate) lasting: Option<Status>,
-    /// Whether the lasting order is a hold: given by a health check with `rise = "manual"`, not by
-    /// an operator.
+    /// Whether `lasting` was set by a health check with `rise = "manual"`, and not by an operator.
     pub(crate) is_hold: bool,
 }
 
 impl GroupOrder {
-    /// Creates the orders of a group that has at most a lasting (`--keep`) order, and no temporary
-    /// order on top of it.
+    /// Creates the value for a group whose only drain or disable order, if any, is one that
+    /// survives reloads (`--keep`).
     pub(crate) fn lasting(group: u64, lasting: Option<Status>) -> GroupOrder {
         GroupOrder {
             group,
@@ -388,8 +399,8 @@ impl GroupOrder {
         self.status > Some(Status::Up)
     }
 
-    /// Returns whether the order in force is a drain or disable without `--keep`, which a reload
-    /// ends.
+    /// Returns whether the group is drained or disabled by a command without `--keep`. A reload
+    /// ends such an order.
     pub(crate) fn is_plain(self) -> bool {
         self.keeps_out() && self.status != self.lasting
     }
@@ -414,11 +425,12 @@ pub struct Claim {
     /// The time since the client's last activity. `None` if that is unknown, because the node has
     /// crashed since.
     pub(super) idle_ms: Option<u64>,
-    /// Sticks with this serial or a higher one were created or claimed after the node lost contact
-    /// with the leader.
+    /// The lowest serial (a stick's sequence number) that the node had not seen when it lost the
+    /// leader. If the client's stick has this serial or a higher one, the stick was written after
+    /// that moment, and may conflict with this request.
     pub(super) first_unseen: u64,
-    /// Set if a majority kept running without the claiming node. Any use of a stick after this log
-    /// time happened on the majority's side.
+    /// Set if a majority of the cluster kept running while the sending node had no leader. If the
+    /// client's stick was used after this log time, the majority's nodes used it.
     pub(super) majority_since: Option<LogTime>,
 }
 
@@ -558,19 +570,19 @@ pub(crate) struct MemberConfig {
     pub max_entries: u64,
     /// The node's `stick_table_full` setting.
     pub full: StickTableFull,
-    /// The node's groups, sorted by stick id.
+    /// The node's groups, sorted by `id`.
     pub groups: Vec<MemberGroup>,
 }
 
 impl MemberConfig {
-    /// Returns whether the configuration has per-service expirations or group identities, which
-    /// need command version 4.
+    /// Returns whether the configuration uses the fields added in command version 4:
+    /// `service_expirations`, or [`MemberGroup::identity`] in any group.
     pub fn has_details(&self) -> bool {
         !self.service_expirations.is_empty()
             || self.groups.iter().any(|group| group.identity.is_some())
     }
 
-    /// Returns the group with this stick id, if the configuration has it.
+    /// Returns the group with this id, if the configuration has it.
     pub fn group(&self, id: StickId) -> Option<&MemberGroup> {
         let at = self.groups.binary_search_by_key(&id, |group| group.id);
         at.ok().map(|at| &self.groups[at])
@@ -581,18 +593,18 @@ impl MemberConfig {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct MemberGroup {
     pub id: StickId,
-    /// The id by which drain and disable orders refer to the group ([`GroupOrder::group`]). `None`
-    /// before command version 4.
+    /// The hash by which drain and disable orders refer to the group ([`GroupOrder::group`]).
+    /// `None` before command version 4.
     pub identity: Option<u64>,
-    /// The group's status in the configuration file. If `identity` is `None`, the status also
-    /// includes operators' orders.
+    /// The group's status in the configuration file. Before command version 4 (when `identity` is
+    /// `None`), the status also includes operators' drain and disable orders.
     pub status: Status,
     /// The group's weight, which determines its share of new clients.
     pub weight: u32,
     /// Whether the group is a backup, which gets new clients only while no other group is Up.
     pub backup: bool,
-    /// The group's rank among the backup groups. It is written to the log only if `identity` is
-    /// set.
+    /// The group's rank among the backup groups. It is written to the log only from command version
+    /// 4 on, together with `identity`.
     pub backup_rank: BackupRank,
 }
 
@@ -678,7 +690,8 @@ pub(crate) struct AssignedEntry {
     pub version: Index,
     /// The earliest log time at which the stick can expire.
     pub expires: LogTime,
-    /// Whether this operation created the stick or gave it another group.
+    /// Whether this lookup created the stick or gave it another group. It is always `false` after
+    /// an [`Op::Move`] or [`Op::Place`]. For [`Op::Claim`], see that operation.
     pub created: bool,
     /// Whether no connection has been established with the stick yet. This is also `true` for a UDP
     /// client that no server has answered.

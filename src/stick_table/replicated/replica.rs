@@ -39,8 +39,8 @@ pub struct Replica {
     /// The past statuses of each group. This field is updated before `agreed`, so it is never older
     /// than `agreed`.
     pub(super) histories: ArcSwap<BTreeMap<StickId, StatusHistory>>,
-    /// The roles of nodes and the operators' orders. This field is updated before `agreed`, so it
-    /// is never older than `agreed`.
+    /// The roles of nodes, and operators' drain and disable orders. This field is updated before
+    /// `agreed`, so it is never older than `agreed`.
     pub(super) roles: ArcSwap<Roles>,
     applied: AtomicU64,
     time_ms: AtomicU64,
@@ -68,17 +68,19 @@ pub(crate) struct ReplicaEntry {
     /// The log time at which the stick expires. It is `HELD` while a node holds the stick for open
     /// connections.
     pub expires: LogTime,
-    /// The node that may still move the stick to another group. It is set only until a connection
-    /// is established; until then, other nodes must look the client up through the log.
+    /// The node that created the stick or took over that role, while no connection is established
+    /// with the stick. That node may still move or remove the stick, so other nodes must look the
+    /// client up through the log.
     pub made_by: Option<NodeId>,
     /// Whether the stick is marked for removal. It disappears once no node can use it any more.
     pub removed: bool,
     /// The log index at which an idle check (a query to all nodes for open connections) began, or 0
-    /// if none is under way. During the check, a node may use the stick only if the log returned
-    /// the stick to that node after this index.
+    /// if none is under way. During the check, a node must look the client up through the log
+    /// before it uses the stick.
     pub asked_at: Index,
-    /// Whether the client has reached [`Visits::Regular`]. If it has not, a node that routes the
-    /// client may send [`Op::Returned`](super::ops::Op::Returned).
+    /// Whether the client has reached [`Visits::Regular`], the rank that a full table evicts last.
+    /// If it has not, a node that routes the client may send
+    /// [`Op::Returned`](super::ops::Op::Returned) to raise the rank.
     pub returned: bool,
 }
 

@@ -20,25 +20,27 @@ use super::state::{Now, TableState};
 use crate::config::ServiceId;
 use crate::stick_table::{Visits, shares};
 
-/// The maximum number of answered or of unanswered clients that are evicted at one log index. It
-/// also limits the number of idle checks started at once.
+/// The maximum number of sticks that are evicted in one step while the table is above its limit. It
+/// also limits how many sticks the nodes are asked to check for open connections in that step.
 const MAX_AT_ONCE: usize = 2048;
 
-/// The time since a surplus stick's last reported activity after which its idle check may start. A
-/// quarter of `expiration` is used if that is shorter. Without this delay, the nodes would
-/// constantly be checking clients that are still sending or connecting.
+/// How long a stick beyond the table's limit must be inactive before the nodes are asked whether it
+/// has open connections. A quarter of `expiration` is used if that is shorter. Without this delay,
+/// the nodes would constantly be checking clients that are still sending or connecting.
 const IDLE_CHECK_DELAY_MS: u64 = 3_000;
 
 /// Each node has at most `stick_table_max_entries / SESSIONS_PART` unanswered UDP sessions.
 const SESSIONS_PART: u64 = 8;
 
-/// The extra room beyond the table's limit for sticks whose idle check is under way. It is added to
-/// the room for all nodes' unanswered UDP sessions.
+/// The number of sticks by which the table may exceed its limit while the nodes check eviction
+/// candidates for open connections. This is in addition to the room for UDP sessions that no server
+/// has answered.
 const MAX_BEING_CHECKED: u64 = 2 * MAX_AT_ONCE as u64;
 
 impl TableState {
-    /// Returns the services from which an answered client may be evicted to make room for a new
-    /// client of `service`, in order of preference.
+    /// Returns the services from which a stick may be evicted to make room for a new client of
+    /// `service`, in order of preference. UDP clients that no server has answered are evicted
+    /// separately.
     pub(super) fn eviction_scopes_for(&self, service: ServiceId) -> Vec<EvictionScope> {
         let full = self
             .agreement
@@ -52,8 +54,8 @@ impl TableState {
         services.into_iter().map(EvictionScope::Service).collect()
     }
 
-    /// Returns the first of `choices` that has an answered client to evict, together with that
-    /// client's stick.
+    /// Returns the first of `choices` that has a stick to evict, together with that stick. Ignores
+    /// UDP clients that no server has answered.
     pub(super) fn first_evictable(
         &self,
         choices: &[EvictionScope],
@@ -70,9 +72,9 @@ impl TableState {
         choices.iter().find_map(first)
     }
 
-    /// Returns whether a full table accepts one more unanswered UDP client of `service`. If idle
-    /// checks fall behind and the surplus grows too large, only a service with fewer sticks than
-    /// its equal share of the table gets more.
+    /// Returns whether a full table accepts one more UDP client of `service` that no server has
+    /// answered yet. If evictions fall behind and the table is too far above its limit, this is
+    /// `true` only for a service that has less than an equal share of the table.
     pub(super) fn may_exceed_limit(&self, service: ServiceId) -> bool {
         let unanswered: u64 = self.unanswered_surplus().iter().map(|it| it.1).sum();
         let is_small = || {
@@ -113,8 +115,9 @@ impl TableState {
         services.into_iter().map(EvictionScope::Service).collect()
     }
 
-    /// Evicts up to `surplus` idle sticks whose visits are listed in `clients`, and returns the
-    /// number evicted. If that is fewer than `surplus`, starts idle checks for the next candidates.
+    /// Evicts up to `surplus` idle sticks, and returns the number evicted. `clients` lists the
+    /// eviction ranks to choose from. If too few sticks are known to be idle, asks all nodes to
+    /// check the next candidates for open connections.
     fn evict_up_to(
         &mut self,
         surplus: u64,
@@ -169,9 +172,9 @@ impl TableState {
             .collect()
     }
 
-    /// Returns the number of answered clients that must be evicted because other clients got their
-    /// first answer in a full table. Lowering the table's limit does not by itself evict any
-    /// client.
+    /// Returns the number of evictions that are needed to make room for UDP clients that a server
+    /// has answered for the first time. Such clients entered the full table without evicting
+    /// anybody. Lowering the table's limit does not by itself raise this number.
     fn evictions_due(&self) -> u64 {
         let beyond = self.entries.answered().saturating_sub(self.limit());
         if beyond == 0 || self.agreement.settings.full == Some(StickTableFull::Evict) {
@@ -193,8 +196,9 @@ impl TableState {
         )
     }
 
-    /// Returns the maximum number of unanswered UDP sessions on all nodes together. Each node is
-    /// allowed at least `IDLE_CHECKS_AT_ONCE` sessions, even if the table is tiny.
+    /// Returns the maximum number of UDP sessions without an answer from a server, on all nodes
+    /// together. Each node is allowed at least `IDLE_CHECKS_AT_ONCE` such sessions, even if the
+    /// table is tiny.
     fn max_unanswered_sessions(&self) -> u64 {
         let each = (self.limit() / SESSIONS_PART).max(IDLE_CHECKS_AT_ONCE as u64);
         each.saturating_mul(self.agreement.members.len() as u64)

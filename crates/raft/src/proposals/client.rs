@@ -5,8 +5,8 @@
 //! carries the same two values, so [`crate::sessions`] applies only one copy.
 //!
 //! A command is sent again if the connection to the leader is lost, the leader changes, the
-//! receiver is not the leader, or no answer arrives in time. A command is finished when it is
-//! answered or its deadline has passed.
+//! receiver is busy or is not the leader, or no answer arrives in time. A command is finished when
+//! it is answered, when it is refused for good, or when its deadline has passed.
 
 use std::collections::VecDeque;
 
@@ -22,15 +22,15 @@ use crate::sessions::{self, Refusal};
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Limits {
     /// The maximum number of commands waiting to be sent. Commands wait while no leader is known,
-    /// or while [`sessions::WINDOW`] commands are in flight.
+    /// or while too many are in flight ([`sessions::WINDOW`] commands, or `max_waiting_bytes`).
     pub max_waiting: usize,
     /// The maximum total size of the bodies of commands waiting to be sent. The same limit applies
     /// separately to sent but unanswered commands, which may exceed it by one command.
     pub max_waiting_bytes: usize,
     /// The maximum size of one command's body.
     pub max_command_bytes: usize,
-    /// The delay before a command is sent again, if the leader was busy or the receiver could not
-    /// name a leader.
+    /// The delay before a command is sent again after a temporary refusal, or after a `NotLeader`
+    /// reply that names no new leader.
     pub pause_ms: u64,
     /// The time without an answer after which a command is sent again. This time doubles with each
     /// retry, up to [`MAX_RESEND_FACTOR`] times its initial value. An unnecessary retry costs

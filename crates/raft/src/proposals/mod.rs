@@ -13,8 +13,8 @@ use bytes::Bytes;
 
 use crate::sessions::Refusal;
 
-/// A callback that receives the result of a proposed command. It runs in the Raft driver's thread,
-/// so it must not block.
+/// A callback that receives the result of a proposed command. It must not block. It runs in the
+/// Raft driver's thread, or in the proposing thread if the command fails at once.
 pub type ReplyCallback = Box<dyn FnOnce(Result<Bytes, ProposalError>) + Send>;
 
 /// The reason why a proposed command failed. After some errors the command may have been applied

@@ -83,7 +83,8 @@ pub enum Refusal {
     /// was applied.
     #[error("the command is too old: it was first proposed more than {LIFETIME_MS} ms ago")]
     Expired,
-    /// The client has already confirmed that it received the answer to this command.
+    /// The client no longer waits for this command: it has received the answer, or the command's
+    /// deadline has passed.
     #[error("the client already has the answer to this command")]
     Stale,
     /// The command's sequence number is [`WINDOW`] or more below the highest one applied for its
@@ -115,8 +116,8 @@ impl Refusal {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Sessions {
     clients: BTreeMap<ClientId, Session>,
-    /// Each client with the newest `issued` timestamp of its commands, sorted by time. The first
-    /// client's session expires next.
+    /// Pairs of a client and the newest `issued` timestamp of its commands, sorted by that time.
+    /// The first client's session expires next.
     ends: BTreeSet<(LogTime, ClientId)>,
     /// The client and sequence number of each stored answer. Keys count up, so the oldest answer
     /// comes first.
@@ -137,8 +138,8 @@ struct Session {
     newest_issued: LogTime,
     /// The highest sequence number among the client's applied commands.
     highest: u64,
-    /// The client has confirmed that it received the answers to all commands below this sequence
-    /// number.
+    /// The client no longer waits for any command below this sequence number: each was answered or
+    /// has timed out.
     answered_below: u64,
     /// The client's applied commands within the last [`WINDOW`] sequence numbers, by sequence
     /// number.
@@ -181,8 +182,8 @@ impl Session {
 }
 
 impl Sessions {
-    /// Returns whether so many sessions exist that log time must advance to expire old ones. A few
-    /// sessions may stay for ever.
+    /// Returns whether log time must keep advancing so that old sessions expire. That is needed
+    /// only if there are many sessions; a few old ones may stay for ever.
     pub(crate) fn needs_time(&self) -> bool {
         self.clients.len() > MAX_CLIENTS / 16
     }
@@ -317,8 +318,8 @@ impl Sessions {
         Admission::Fresh
     }
 
-    /// Notes that `client` has received all answers below `sequence`, and drops the records of
-    /// those commands.
+    /// Records that `client` no longer waits for any command below `sequence`, and drops the
+    /// records of those commands.
     fn forget_below(&mut self, client: ClientId, sequence: u64) {
         if let Some(session) = self.clients.get_mut(&client) {
             session.answered_below = sequence;

@@ -250,7 +250,7 @@ pub(in super::super) fn get_time(reader: &mut Reader<'_>) -> Result<LogTime> {
     reader.varint().map(LogTime)
 }
 
-/// This and the next constant are the bits in the flags byte of an encoded key.
+/// The bit in the flags byte of an encoded key that is set if the address is an IPv4 address.
 const IPV4: u8 = 1;
 const SLICE: u8 = 2;
 

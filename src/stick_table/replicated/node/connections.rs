@@ -135,7 +135,8 @@ impl Connections {
         shard.answer(slot, false)
     }
 
-    /// Returns the client's `visits`, updated for a connection that begins now.
+    /// Returns the client's eviction rank after one more connection that begins now. `visits` is
+    /// the rank so far.
     fn with_connection(
         &self,
         key: KeyRef<'_>,
@@ -172,9 +173,10 @@ impl Connections {
             return shard.remove_if_unused(entry.slot);
         }
         let rises = is_exchange && local.visits < Visits::Twice;
-        // Report at once after the last connection, in two cases. For a short first connection, one
-        // report is enough and frees the record. A stick that is still held must be released,
-        // because a full table cannot evict it.
+        // After the last connection, report at once in three cases: the client's eviction rank
+        // rises; the first connection is still unreported, so that one report covers it and frees
+        // the record; or the log still counts open connections here, which keeps a full table from
+        // evicting the stick.
         let is_urgent =
             local.open == 0 && (rises || local.is_first_use_due || local.is_held_needlessly());
         if rises {
@@ -212,9 +214,10 @@ impl Connections {
                 _ => Standing::Lost,
             };
         };
-        // Require a quarter of the stick's lifetime to be left: in the last quarter, a stick may be
-        // evicted without an idle check. Normally that much is left, because a connection starts
-        // with at least half, and this node holds the stick within a sixth.
+        // Require a quarter of the stick's lifetime to be left, because in the last quarter a stick
+        // may be evicted without asking the nodes. Normally that much is left: a connection starts
+        // with at least half of the lifetime, and this node reports the connection within a sixth
+        // of it.
         let expires = LogTime(seen.expires.0.saturating_sub(in_ms(VALID_FOR)));
         let now = self.cx.runtime.boot_time();
         if seen.asked_at == Index(0)
@@ -285,8 +288,8 @@ impl Connections {
             self.lookups.leave(&mut shard, entry);
             return Err(Stale);
         }
-        // A first use is reported at the next tick. Until that report, other nodes cannot route by
-        // a new stick, and an unanswered client is among the first to be evicted.
+        // Report the first established connection at the next tick. Until that report, other nodes
+        // cannot route by a new stick, and a UDP client is among the first to be evicted.
         let is_first_use = local.is_provisional || local.is_unanswered();
         let activity = self.cx.lease.latest_time(now);
         let local = shard.referenced_mut(entry).ok_or(Stale)?;

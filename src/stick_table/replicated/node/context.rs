@@ -122,8 +122,9 @@ impl Context {
         is_settled && self.is_valid(key, seen, now)
     }
 
-    /// Returns whether this node may rely on the replica's stick `seen` now. That requires a usable
-    /// group, a lease, and at least half of the stick's lifetime left.
+    /// Returns whether this node may rely on the replica's stick `seen` now. This node must have a
+    /// lease and be registered in the log. The stick must have a usable group and at least half of
+    /// its lifetime left, and must not be marked for removal or for an idle check.
     fn is_valid(&self, key: KeyRef<'_>, seen: &ReplicaEntry, now: NodeTime) -> bool {
         let agreed = self.replica.peek_agreed();
         if seen.removed || !agreed.is_usable(seen.group) {
@@ -160,7 +161,8 @@ impl Context {
     }
 
     /// Returns the newest known state of the stick that `entry` refers to, combining the replica
-    /// with the log's answers to this node. Returns `None` if the stick was replaced or removed.
+    /// with the log's answers to this node. Returns `None` if the stick was replaced or is no
+    /// longer in the table.
     pub fn newest_view(&self, key: KeyRef<'_>, entry: &LocalEntry) -> Option<ReplicaEntry> {
         // Read the applied index before the stick, so that the stick includes all changes up to
         // that index.
@@ -168,13 +170,14 @@ impl Context {
         match self.replica.stick(key) {
             Some(mut seen) if seen.version == entry.version => {
                 // Use the expiry from the log's answer if it is later, because that answer may be
-                // newer than the replica. Ignore `HELD`: the hold may have ended while the
-                // connection was waiting.
+                // newer than the replica. Ignore the value `HELD` (no expiry while connections are
+                // open), because those connections may have closed since.
                 if entry.expires != HELD || mutated!(TrustsOldHolds) {
                     seen.expires = seen.expires.max(entry.expires);
                 }
-                // Ignore an idle check that began before the log last gave this node the stick.
-                // That check is over, even if the replica does not show it yet.
+                // Ignore an idle check (a query to all nodes for open connections) that began
+                // before this node's last lookup of the stick. That lookup ended the check, even if
+                // the replica does not show it yet.
                 if seen.asked_at < entry.known_at {
                     seen.asked_at = Index(0);
                 }

@@ -8,8 +8,8 @@ use crate::groups::{Status, StickId};
 use crate::stick_table::replicated::agreed::Agreed;
 use crate::stick_table::replicated::ops::{HealthStatus, Op};
 
-/// The time of silence after which the leader unregisters a node, which ends that node's holds on
-/// sticks.
+/// The time of silence after which the leader unregisters a node. From then on, that node's open
+/// connections no longer keep sticks from expiring.
 pub(super) const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(3);
 /// The time of silence after which the leader declares a node absent, so that the node's
 /// configuration is ignored.
@@ -20,9 +20,9 @@ const ABSENCE_TIMEOUT: Duration = Duration::from_secs(60);
 /// - `Unregister`, and later `Absent`, for silent nodes. `silence` returns the time since the
 ///   leader last received a message from a node.
 /// - `HealthStatuses`, if `health_statuses` is given and the status of a group has changed.
-/// - `Passed`, if `applied` is given. That is a log index which every node has either applied, or
-///   cannot contradict because its lease has ended. After that, the clients of groups disabled up
-///   to this index may get other groups.
+/// - `Passed`, if `applied` is given. Every node has either applied the log up to that index, or
+///   has lost its lease, so no node routes by an older state. The clients of groups that were
+///   disabled up to that index may then get other groups.
 pub(crate) fn due_ops(
     agreed: &Agreed,
     leader: NodeId,

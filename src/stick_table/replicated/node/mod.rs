@@ -2,12 +2,12 @@
 //! reports the connections to the log.
 //!
 //! ```text
-//! a connection asks ─▶ valid entry in the replica, under a lease ─▶ its group      Connections
-//!                    └ else it waits ─▶ proposal ─▶ log                            Lookups
-//!                              group ◀──── answer ◀──┘                             Proposer
-//! connected, closed ─▶ holds, renewals and releases, in batches                    Reports
-//! no leader answers ─▶ refused, or served alone, as `no_quorum` says               Fallback
-//! a leader answers again ─▶ the log gets what was served alone                     Claims
+//! new connection ─▶ valid stick in the replica, under a lease ─▶ its group    Connections
+//!                 └ otherwise it waits ─▶ proposal ─▶ log                     Lookups
+//!                               group ◀──── answer ◀───┘                      Proposer
+//! connected, closed ─▶ reported to the log, in batches                        Reports
+//! no leader answers ─▶ refused, or served from a local table (`no_quorum`)    Fallback
+//! a leader answers again ─▶ the local table's clients are added to the log    Claims
 //! ```
 //!
 //! Each part keeps its state private, and refers only to the parts that are declared before it in
@@ -195,7 +195,9 @@ impl Node {
         self.transitions.is_behind_others()
     }
 
-    /// Returns whether no leader has answered for `no_quorum_after`, so that `no_quorum` applies.
+    /// Returns whether `no_quorum` applies, because no leader has answered for `no_quorum_after`.
+    /// With `"assign"`, this also holds while the node has a leader but waits for the log's group
+    /// statuses to match its own.
     pub fn has_lost_quorum(&self) -> bool {
         self.phase().has_lost_quorum()
     }
@@ -237,6 +239,8 @@ impl Node {
     }
 
     /// Removes a stick on an operator's command, and blocks until no node uses the stick any more.
+    /// While this node serves without a leader, it removes the stick only locally and returns at
+    /// once.
     ///
     /// # Errors
     /// Returns a message for the operator if the removal failed or was not confirmed in time.

@@ -41,8 +41,8 @@ const REJOINING: &str = "this node is rejoining the cluster; try again in a mome
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Answers {
     pub connections: BTreeMap<NodeId, u64>,
-    /// The nodes (other than witnesses) that have not answered. The value is `false` if the leader
-    /// has already declared the node absent.
+    /// The nodes (other than witnesses) that have not answered. The value for a node is `false` if
+    /// it has been silent for so long that the leader has declared it absent, and `true` otherwise.
     pub silent: BTreeMap<NodeId, bool>,
 }
 
@@ -99,8 +99,9 @@ impl Operators {
         }
     }
 
-    /// Removes a stick, and blocks until no node uses it any more. The error is a message for the
-    /// operator.
+    /// Removes a stick, and blocks until no node uses it any more. While this node serves without a
+    /// leader, it removes the stick only locally and returns at once. The error is a message for
+    /// the operator.
     pub fn remove(&self, key: Key) -> Result<(), String> {
         if self.cx.phase.get().is_alone() {
             self.fallback.remove_alone(&key);

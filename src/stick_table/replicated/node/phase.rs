@@ -19,12 +19,13 @@ use std::time::Duration;
 /// How long a starting node waits after its first lease, so that other nodes can announce that they
 /// have served clients without a leader.
 const ANNOUNCED_WITHIN: Duration = Duration::from_millis(200);
-/// How long nodes that start together wait for the log's group statuses to match their own. After
-/// this time, one of the nodes starts serving from its fallback table.
+/// How long nodes that start together wait for the log's group statuses to match their own. If the
+/// statuses still differ after this time, the node with the lowest id starts serving from its local
+/// fallback table, so that clients do not wait any longer.
 const AGREED_WITHIN: Duration = Duration::from_secs(3);
 /// The maximum time for which a node with a lease keeps using its own group statuses, while it
-/// waits for the log to match them. This is longer than the 60 s after which a dead node's
-/// configuration is ignored.
+/// waits for the log to match them. A dead node's configuration can cause a mismatch, so this is
+/// longer than the 60 s after which that configuration is ignored.
 const MAX_WAIT_FOR_STATUSES: Duration = Duration::from_secs(75);
 /// The maximum time that a node stays in [`Phase::CatchingUp`] after its first lease. Without this
 /// limit, a peer that never finishes adding its clients to the log would keep this node from
@@ -46,7 +47,9 @@ pub(crate) enum Phase {
     /// A leader answers again, and clients are routed by the replicated table. A client that this
     /// node served without a leader is first added to the log (claimed).
     Claiming,
-    /// No leader answers, so the node routes clients by its local fallback table.
+    /// The node routes clients by its local fallback table, because no leader answers. The node
+    /// also stays in this phase for a while if a leader answers, but the log's group statuses
+    /// differ from its own.
     Alone,
     /// Open connections use the fallback table, but new connections wait. Either that table is
     /// being prepared, or the process was paused and must first find out whether a leader answers.
@@ -72,8 +75,8 @@ pub(super) enum Leader {
 /// A summary of what the other running nodes have announced in the log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Others {
-    /// Whether another node has served clients without a leader, and has not added them all to the
-    /// log yet.
+    /// Whether another node serves clients without a leader, or has done so and has not added them
+    /// all to the log yet.
     pub have_claims: bool,
     /// Whether another node is serving clients.
     pub serve: bool,
@@ -89,8 +92,8 @@ pub(super) struct Facts {
     pub assigns: bool,
     /// Whether the process was started from scratch, and not by an upgrade.
     pub is_cold: bool,
-    /// Whether the replica is ready to route by: it has all the state that this node can get
-    /// without a leader.
+    /// Whether the node has a stick table to route by: this process has had a lease, or may serve
+    /// without a leader from the table stored on disk.
     pub has_table: bool,
     /// Whether this node has served without a leader, and has not finished adding those clients to
     /// the log.
@@ -99,11 +102,12 @@ pub(super) struct Facts {
     /// The time since the first lease after the process started or last began to serve without a
     /// leader. `None` if the node has no lease now.
     pub leased_for: Option<Duration>,
-    /// Whether the node can switch to the log's group statuses: they disable no group that this
-    /// node finds usable, or a majority kept running without this node.
+    /// Whether the node can switch from its own group statuses back to the log's. It can if both
+    /// agree on which groups are usable, or if a majority kept running without this node.
     pub log_agrees: bool,
-    /// The other nodes' announcements. `None` if the node is past its start, has no peers, or
-    /// cannot rely on the announcements of older peers.
+    /// What the other nodes have announced in the log about serving without a leader. `None` if
+    /// this node has finished starting, has no peers, or has peers whose version is too old for
+    /// reliable announcements.
     pub others: Option<Others>,
 }
 
@@ -130,8 +134,9 @@ impl Phase {
         let may_rejoin = |leased_for| facts.log_agrees || leased_for >= MAX_WAIT_FOR_STATUSES;
         match (self, facts.leased_for) {
             (Resuming, _) if !facts.assigns => Starting,
-            // Before the first lease, serve alone only if there is a table to route by. After an
-            // upgrade, do not wait for `no_quorum_after`, because there are open connections.
+            // Without a lease, serve from the fallback table only if this node has sticks to route
+            // by. If an upgrade has replaced a process that served without a leader, do not wait
+            // for `no_quorum_after`, because there are open connections.
             (Starting | Resuming, None) => {
                 let is_due = is_silent || (self == Resuming && !facts.is_cold);
                 if facts.assigns && facts.has_table && is_due {
@@ -168,8 +173,9 @@ impl Phase {
     pub(super) fn after_pause(self) -> Phase {
         match self {
             Phase::Alone => Phase::AloneWaiting,
-            // Use `Claiming` and not `Joined`, because the fallback table may still have clients if
-            // `no_quorum` has changed. Normally that table is empty.
+            // Use `Claiming` and not `Joined`, so that any clients in the fallback table are added
+            // to the log. That table is normally empty here, unless `no_quorum` was changed from
+            // `"assign"`.
             Phase::Refusing => Phase::Claiming,
             other => other,
         }
@@ -186,8 +192,8 @@ impl Phase {
         matches!(self, Phase::Alone | Phase::AloneWaiting)
     }
 
-    /// Returns whether the statuses of groups come from this node's own configuration, orders and
-    /// health checks instead of the log.
+    /// Returns whether this node decides the statuses of groups itself, instead of taking them from
+    /// the log. It then uses its own configuration, drain and disable orders, and health checks.
     pub fn decides_alone(self) -> bool {
         self.is_alone() || self == Phase::Resuming
     }

@@ -30,16 +30,16 @@ use super::{Node, lock};
 /// arrives or the next tick runs. Batching matters because each batch costs every node a write, a
 /// sync and several wake-ups.
 const GATHER_ABOVE: usize = 1;
-/// The number of unanswered batches at which even the tick stops sending queued operations. The
-/// limit is high so that activity reports do not wait behind lookups, which could let sticks with
-/// open connections expire.
+/// The hard limit on unanswered batches: at this number, even the periodic tick stops sending
+/// queued operations. The limit is high so that activity reports do not wait behind lookups, which
+/// could let sticks with open connections expire.
 pub(super) const MAX_UNANSWERED: usize = 256;
 /// The maximum number of operations that this node puts into one batch.
 const MAX_BATCH_OPS: usize = 512;
 /// The maximum total size of the client keys in one batch. A single larger operation is still sent.
 const MAX_BATCH_KEY_BYTES: usize = 256 * 1024;
-/// The time after which an unanswered batch fails. Connections that wait for the batch time out
-/// earlier.
+/// The time after which an unanswered batch fails. Connections that wait for the batch usually time
+/// out earlier.
 const PROPOSAL_TIMEOUT_MS: u64 = 30_000;
 
 /// The polling interval while an operator's command or a shutdown waits for the log.
@@ -65,7 +65,8 @@ pub(super) enum Purpose {
         serial: u64,
         waiter: Waiter,
     },
-    /// The release of a new stick with which no connection of this node was established.
+    /// A request to remove a new stick, because none of this node's connections with it was
+    /// established.
     GiveUp { key: Key, serial: u64 },
     /// A report about a client's activity or open connections.
     Report {

@@ -30,8 +30,8 @@ const INACCURACY_MS: i64 = 100;
 pub(super) struct Moment {
     /// The time by the clock used for leases, which keeps running while the process is paused.
     pub boot: NodeTime,
-    /// The time by the clock that stops while the process is paused. Read it after `boot`;
-    /// otherwise a thread that is descheduled between the two reads would look like a pause.
+    /// The time by the clock that stops while the process is paused. Read this clock after `boot`.
+    /// Otherwise a delay of the thread between the two reads would be mistaken for a pause.
     pub running: Millis,
 }
 
@@ -91,8 +91,9 @@ impl Quorum {
         now.paused_ms() > self.paused_ms.load(Ordering::Acquire) + INACCURACY_MS
     }
 
-    /// Marks all pauses up to `now` as handled. Call this only after the phase has been updated for
-    /// those pauses, so that a loss of quorum from before a pause never looks current.
+    /// Records that all pauses of the process up to `now` are handled, so that
+    /// [`Quorum::was_paused`] returns `false` again. Call this only after the node's phase reflects
+    /// those pauses. Otherwise a loss of quorum from before a pause would briefly look current.
     pub fn accept_pauses(&self, now: Moment) {
         self.paused_ms.store(now.paused_ms(), Ordering::Release);
     }

@@ -50,8 +50,8 @@ impl Registration {
         self.ended_at.fetch_max(index.0, Ordering::AcqRel) < index.0
     }
 
-    /// Returns whether this process was unregistered at or after log index `index`. If so, a hold
-    /// on a stick from that index has ended.
+    /// Returns whether this process was unregistered at or after log index `index`. If so, the log
+    /// no longer counts the open connections that the process reported at that index.
     pub fn has_ended_since(&self, index: Index) -> bool {
         index.0 <= self.ended_at.load(Ordering::Acquire)
     }
@@ -74,8 +74,8 @@ impl Registration {
 }
 
 impl Agreed {
-    /// Returns the member of `process`, if that very process is registered and has not been
-    /// declared absent.
+    /// Returns the state of the member that `process` belongs to. Returns `None` unless that very
+    /// process is registered, and its node has not been declared absent.
     pub(crate) fn registration_of(&self, process: Identity) -> Option<&AgreedMember> {
         let member = self.members.get(&process.node);
         member.filter(|it| it.boot == process.boot && it.present && it.is_registered)

@@ -114,8 +114,8 @@ impl Reports {
         let is_changing = entry.hold == Hold::Changing;
         let report = report.map(|report| (record.key.clone(), report));
         if is_changing {
-            // Keep the record due while a hold or release is in flight. The answer may take long,
-            // and activity in the meantime must be reported too.
+            // Keep the record on the list to report while an `Op::Hold` or `Op::Release` is in
+            // flight. The answer may take long, and activity in the meantime must be reported too.
             shard.mark_due(slot);
         }
         match report {
@@ -200,7 +200,8 @@ impl Reports {
                 }
                 Report::Held => {
                     count(&self.cx.counters.holds);
-                    // The hold is gone if this process was unregistered after the report.
+                    // If this process was unregistered after the report, the log has already
+                    // dropped the `Op::Hold`.
                     let is_held = !self.cx.registration.has_ended_since(index);
                     entry.hold = if is_held { Hold::Yes } else { Hold::No };
                 }
@@ -212,8 +213,8 @@ impl Reports {
             }
             true
         });
-        // Release the stick at once if its connections closed while the hold was in flight, because
-        // a full table cannot evict a held stick.
+        // Send `Op::Release` at once if the connections closed while the `Op::Hold` was in flight.
+        // Until then, the log treats the stick as in use, so a full table cannot evict it.
         if report == Report::Held
             && let Some((mut shard, slot)) = self.records.find(key)
             && shard
@@ -240,9 +241,9 @@ impl Reports {
         }
     }
 
-    /// Returns whether a hold or release of a stick has failed since the last call. The retry must
-    /// not wait for the regular reports, because a leftover hold can keep a client at a dead
-    /// server.
+    /// Returns whether an `Op::Hold` or `Op::Release` has failed since the last call. Its retry
+    /// must not wait for the regular reports: while the log wrongly counts an open connection, the
+    /// client cannot leave a dead server.
     pub fn take_unknown_holds(&self) -> bool {
         self.has_unknown_holds.swap(false, Ordering::Acquire)
     }
@@ -275,7 +276,7 @@ impl Reports {
     }
 
     /// Returns whether this node has no open connection with this version of the stick. If it has
-    /// one, also queues a report that holds the stick.
+    /// one, also queues an `Op::Hold` to report that, unless one was sent already.
     fn is_idle_here(&self, key: KeyRef<'_>, version: Index) -> bool {
         let Some((mut shard, slot)) = self.records.find(key) else {
             return true;
@@ -294,9 +295,12 @@ impl Reports {
         false
     }
 
-    /// Returns a renewal that protects a stick without open connections from a pending eviction or
-    /// move, if the stick is still needed here. That is the case if a UDP session or a connect
-    /// still uses the stick, or if the server's first answer has not reached the log yet.
+    /// Returns an operation that protects a stick from a pending eviction or operator's move, or
+    /// `None` if no protection is needed.
+    ///
+    /// This is for sticks without an established connection. Such a stick is still needed if a UDP
+    /// session or a connect attempt uses it, or if the server's first answer has not reached the
+    /// log yet.
     fn protective_renewal(&self, key: &Key, version: Index) -> Option<Op> {
         let (shard, slot) = self.records.find(key.as_ref())?;
         let entry = shard.entry(slot).filter(|entry| entry.version == version)?;
@@ -323,8 +327,8 @@ impl Reports {
     }
 
     /// Answers the pending idle check, in which each node reports which of the listed sticks have
-    /// open connections. First holds the sticks that have connections here. Once the log has those
-    /// holds, a later call sends `Op::Checked`.
+    /// open connections. First sends `Op::Hold` for the sticks that have connections here. Once the
+    /// log has applied those operations, a later call sends `Op::Checked`.
     pub fn answer_idle_check(&self, sending: &mut Sending) {
         if !sending.is_free() {
             return;
@@ -332,22 +336,24 @@ impl Reports {
         let Some(check) = self.cx.replica.idle_check(self.cx.identity.node) else {
             return;
         };
-        // Visit every stick without stopping early, because `is_idle_here` also queues the holds.
+        // Visit every stick without stopping early, because `is_idle_here` also queues an
+        // `Op::Hold` for each stick in use.
         let entries = check.entries.iter();
         let in_use = entries.filter(|(key, version)| !self.is_idle_here(key.as_ref(), *version));
         if in_use.count() > 0 || self.cx.has_to_close() {
             return;
         }
-        // Put the renewals before `Op::Checked` in the same batch. If the batch is too small,
-        // `Op::Checked` is cut off, and a later call sends the rest.
+        // Renew the sticks that are still needed before `Op::Checked` allows their eviction, in the
+        // same batch. If the operations do not fit, `Op::Checked` is cut off, and a later call
+        // sends the rest.
         let entries = check.entries.iter();
         let renewals = entries.filter_map(|(key, version)| self.protective_renewal(key, *version));
         let ops = renewals.chain([Op::Checked(check.upto)]);
         sending.send_by(&self.proposer, ops.collect());
     }
 
-    /// Handles the unregistration of this process at log index `index`. The log has ended the
-    /// process's holds on sticks, so this marks each held stick to be reported again.
+    /// Handles the unregistration of this process at log index `index`. The log no longer counts
+    /// the process's open connections, so this marks their sticks to be reported again.
     pub fn note_unregistered(&self, index: Index) {
         if !self.cx.registration.note_end(index) {
             return;
@@ -356,7 +362,7 @@ impl Reports {
         self.records.for_each_slot(|shard, slot| {
             let entry = shard.entry_mut(slot);
             if let Some(entry) = entry.filter(|entry| entry.hold == Hold::Yes) {
-                entry.hold = Hold::Unknown; // not `No`: the hold may be newer than `index`
+                entry.hold = Hold::Unknown; // not `No`: the `Op::Hold` may be newer than `index`
                 shard.mark_due(slot);
             }
         });
@@ -381,7 +387,8 @@ fn next_report(entry: &mut LocalEntry, latest: LogTime) -> Option<Report> {
         return None;
     }
     if entry.hold == Hold::Changing && entry.open > 0 {
-        // Treat open connections as activity, because the hold may not have reached the log yet.
+        // Also report open connections as activity, because their `Op::Hold` may not have reached
+        // the log yet.
         entry.note_activity(latest);
     }
     let report = match (entry.hold, entry.open) {
@@ -410,8 +417,8 @@ fn next_report(entry: &mut LocalEntry, latest: LogTime) -> Option<Report> {
     Some(report)
 }
 
-/// Returns whether `entry` has activity or a change of its hold that must still be reported.
-/// Returns `false` while a hold or release is in flight.
+/// Returns whether the log still needs a report about `entry`: about its activity, or about whether
+/// it has open connections. Returns `false` while an `Op::Hold` or `Op::Release` is in flight.
 fn has_unreported(entry: &LocalEntry) -> bool {
     match entry.hold {
         Hold::Changing => false,

@@ -53,12 +53,13 @@ counters! {
     refusals,
     /// New clients that this node assigned to a group while no leader answered.
     alone,
-    /// Clients assigned without a leader that had a different group on another node. Only one of
-    /// the two groups was kept.
+    /// Clients assigned without a leader that had a different group on another node, so that only
+    /// one of the two groups was kept. Also counts such clients that the cluster could not store.
     yielded,
     /// Confirmed reports of client activity, each of which postponed a stick's expiry.
     renewals,
-    /// Confirmed reports that a client has open connections, which keep its stick from expiring.
+    /// Confirmed reports that a client has open connections. Such a report keeps the client's stick
+    /// from expiring.
     holds,
     /// Confirmed reports that a client's last open connection has closed, so that its stick can
     /// expire again.
@@ -122,7 +123,7 @@ pub struct NodeStats {
     pub has_lease: bool,
     /// Whether this process's configuration is in the log.
     pub is_stated: bool,
-    /// Whether no leader has answered for `no_quorum_after`.
+    /// Whether `no_quorum` applies, normally because no leader has answered for `no_quorum_after`.
     pub has_lost_quorum: bool,
     /// The reason why the cluster rejects the node, if it does. A rejected node serves no clients.
     pub rejected: Option<String>,

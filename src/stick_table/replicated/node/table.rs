@@ -88,8 +88,8 @@ impl StickTable for Node {
     }
 
     fn is_movable(&self, assignment: Assignment) -> bool {
-        // Never move a stick without a leader, because all nodes must then choose the same group
-        // for a client.
+        // While this node has no leader, never move a stick: all nodes must then choose the same
+        // group for a client.
         let is_agreed = self.cx.has_lease() && !self.cx.uses_fallback();
         is_agreed
             && self

@@ -24,11 +24,12 @@ pub(super) const MAX_UNREPORTED: usize = 8_192;
 /// whether a leader is back.
 const PROBE_MS: u64 = 200;
 /// The interval at which deferred lookups are retried; they are also retried whenever the agreed
-/// state changes. It is also the minimum interval between retries of failed holds and releases of
-/// sticks.
+/// state changes. It is also the minimum interval between retries of a failed `Op::Hold` or
+/// `Op::Release`.
 const RETRY_MS: u64 = 100;
-/// If the lease has not been renewed for this long, the node sends one empty proposal as a probe.
-/// This starts the `no_quorum_after` timer right away, instead of at the end of the lease.
+/// The time without a renewal of the lease after which the node sends one empty proposal, if
+/// `no_quorum` is `"assign"`. This starts the `no_quorum_after` timer right away, instead of at the
+/// end of the lease.
 const FIRST_PROBE_MS: u64 = 250;
 
 /// The state that [`Node::tick`] keeps between calls.
@@ -55,7 +56,8 @@ pub struct TickState {
 
 impl Node {
     /// Does the node's periodic work, such as updating the phase, retrying lookups and reporting
-    /// client activity. One thread must call this every [`TICK_MS`].
+    /// client activity. One thread must call this every [`TICK_MS`], or less often if
+    /// `time_to_next_duty` allows that.
     pub fn tick(&self, state: &mut TickState) {
         let cx = &*self.cx;
         let now = cx.runtime.boot_time();
@@ -117,7 +119,7 @@ impl Node {
             .max(TICK_MS)
     }
 
-    /// Sends an empty proposal to test whether a leader answers, if a probe is due and no other
+    /// Sends an empty proposal to test whether a leader answers, if such a test is due and no other
     /// proposal is in flight.
     fn probe(&self, state: &mut TickState, is_lost: bool, now: NodeTime) {
         if let Some(until) = self.cx.lease.until(now)

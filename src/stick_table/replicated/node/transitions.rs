@@ -20,7 +20,7 @@ use crate::util::clock::Millis;
 
 /// The time within which a node normally gets a lease once a leader answers. A node that takes
 /// longer cannot follow the log, for example because its disk has failed. It then withdraws its
-/// `Op::Claiming`, so that other nodes do not wait for its clients.
+/// announcement that it has clients to add to the log, so that other nodes do not wait for it.
 const LEASED_WITHIN: Duration = Duration::from_secs(2);
 
 pub(super) struct Transitions {
@@ -74,8 +74,8 @@ impl Transitions {
         to != from
     }
 
-    /// Returns whether the replica is ready to route by: it has all the state that this node can
-    /// get without a leader.
+    /// Returns whether the node has a stick table to route by: this process has had a lease, or may
+    /// serve without a leader from the table stored on disk.
     pub fn has_table(&self) -> bool {
         let assigns = self.cx.policy.load().no_quorum == NoQuorum::Assign;
         !self.cx.phase.get().is_starting()
@@ -111,8 +111,8 @@ impl Transitions {
     }
 
     /// Returns whether the log and this node agree on which groups are usable. They can differ
-    /// after the node has served alone: if no majority ran meanwhile, the log still has the old
-    /// statuses.
+    /// after the node has served without a leader: if no majority ran meanwhile, the log still has
+    /// the old statuses.
     fn has_same_statuses(&self) -> bool {
         let agreed = self.cx.replica.load_agreed();
         let is_same = |it: &Group| it.status().is_usable() == agreed.is_usable(it.stick_id);
@@ -128,8 +128,8 @@ impl Transitions {
     fn enter(&self, from: Phase, to: Phase) {
         let phase = &self.cx.phase;
         if to.is_alone() && !from.is_alone() {
-            // Enter `AloneWaiting` first, so that events of open connections reach the fallback
-            // table while those connections are being moved into it.
+            // Set `AloneWaiting` before the open connections are moved into the local fallback
+            // table, so that their events already go to that table during the move.
             self.fallback.begin(|| phase.set(Phase::AloneWaiting));
         }
         let has_returned = from.is_alone() && !to.is_alone();
@@ -164,7 +164,10 @@ impl Transitions {
         }
     }
 
-    /// Proposes `Op::Claiming` and `Op::Starting` if the log's flags for this node are out of date.
+    /// Announces in the log whether this node has clients from a time without a leader to add
+    /// (`Op::Claiming`), and whether it is starting (`Op::Starting`). Sends only values that the
+    /// log does not have yet.
+    ///
     /// Without a leader the proposal waits, so it is among the first that the next leader receives.
     fn announce(&self, phase: Phase, facts: &Facts, state: &mut TransitionState) {
         let (has_lease, now) = (facts.leased_for.is_some(), self.cx.runtime.running_time());
@@ -179,8 +182,9 @@ impl Transitions {
             .without_lease_since
             .is_none_or(|since| now.since(since) < LEASED_WITHIN);
         let has_claims = can_claim && (phase.decides_alone() || self.fallback.has_claims());
-        // If a leader answers but this node has no lease, compare with the last value sent. The
-        // replica is then not being updated, and does not show the announcement.
+        // If a leader answers but this node has no lease, compare with the value that was last
+        // sent, and not with the replica. The replica is then not being updated, so it would never
+        // show the announcement.
         let known = state.has_announced.filter(|_| is_left_out);
         let mut ops = Vec::new();
         if version >= CLAIMS && known.unwrap_or(roles.claiming.contains(&own)) != has_claims {
@@ -198,9 +202,9 @@ impl Transitions {
 /// Summarises what the nodes other than `own` have announced in the log. Returns `None` if there
 /// are no other nodes, or their announcements cannot be trusted.
 ///
-/// Before command version [`STARTS`], a node that announces claims is always serving, and its
-/// announcement remains after it dies. Such announcements are trusted only in a cluster of two, in
-/// which the other node must be running whenever there is a leader.
+/// Before command version [`STARTS`], the only announcement is `Op::Claiming`. It implies that the
+/// node is serving clients, and it stays in the log after that node dies. It is therefore trusted
+/// only in a cluster of two, where a leader can exist only if the other node is running.
 fn others(roles: &Roles, version: u16, own: NodeId) -> Option<Others> {
     let knows_starts = version >= STARTS;
     if roles.members < 2 || (roles.members > 2 && !knows_starts) {

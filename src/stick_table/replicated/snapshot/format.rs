@@ -45,7 +45,7 @@ const FORMAT_WITH_CHECKS: u8 = 2;
 /// drain and disable orders. It is written only if every member supports it.
 const FORMAT_WITH_HISTORY: u8 = 3;
 
-/// The newest snapshot format. It adds the identities of groups, the flags of starting nodes, and
+/// The newest snapshot format. It adds `MemberGroup::identity`, the flags of starting nodes, and
 /// per-service expirations. It is written only if every member supports it.
 pub(super) const FORMAT_WITH_IDENTITIES: u8 = 4;
 
@@ -473,9 +473,9 @@ fn get_group(reader: &mut Reader<'_>) -> Result<Group> {
     })
 }
 
-/// This and the following constants encode a stick's [`Visits`] in the upper three bits of its
-/// state byte. If no bit is set, the client is `Regular`. Formats before [`FORMAT_WITH_HISTORY`]
-/// use only `ONCE`.
+/// The code for [`Visits::Once`] in the upper three bits of a stick's state byte. The following
+/// constants are the codes for the other eviction ranks; `Regular` has no bit set. Formats before
+/// [`FORMAT_WITH_HISTORY`] have only `Once` and `Regular`.
 const ONCE: u8 = 0x80;
 const UNANSWERED: u8 = 0x40;
 const CONNECTED: u8 = 0xc0;

@@ -292,8 +292,8 @@ fn a_snapshot_tells_what_a_node_has_missed_once_all_members_can_read_that() {
         log.found(&[], Status::Up);
         let bytes = try_read(&mut *log.state.snapshot()).unwrap();
         assert_eq!(u16::from(bytes[0]), version);
-        // Restore the snapshot into an empty state, which the test for the next command version
-        // continues with.
+        // Restore the snapshot into an empty state. The next iteration, for the next command
+        // version, continues with that state.
         log.state = TestLog::empty().state;
         log.state.restore(&mut &bytes[..]).unwrap();
         let histories = log.state.entries.replica.histories.load();

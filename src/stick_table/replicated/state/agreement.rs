@@ -26,8 +26,8 @@ pub(in super::super) struct Member {
     pub slot: u8,
     pub voter: bool,
     pub is_witness: bool,
-    /// Whether the member has served clients without a leader, and has not added them all to the
-    /// log yet.
+    /// Whether the member serves clients without a leader, or has done so and has not added them
+    /// all to the log yet.
     pub has_claims: bool,
     /// Whether the member has just started (not by an upgrade), and has not served a client yet.
     pub is_starting: bool,
@@ -42,7 +42,8 @@ pub(in super::super) struct Member {
     pub present: bool,
     pub unregistered_at: Index,
     pub is_registered: bool,
-    /// The log index up to which the member's process has answered idle checks.
+    /// The log index up to which the member has answered the idle checks (queries to all nodes for
+    /// a client's open connections).
     pub checked: Index,
 }
 
@@ -65,8 +66,9 @@ pub(in super::super) struct Unusable {
     pub passed: bool,
 }
 
-/// The kind of a drain or disable order: given by a health check (`Hold`), by an operator until the
-/// next reload (`Plain`), or by an operator with `--keep` (`Lasting`).
+/// The origin and duration of an order that drains or disables a group: from a health check with
+/// `rise = "manual"` (`Hold`), from an operator until the next reload (`Plain`), or from an
+/// operator with `--keep` (`Lasting`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum OrderKind {
     Hold,
@@ -111,8 +113,8 @@ pub(in super::super) struct Agreement {
     /// node uses the old value.
     pub expiration_fence: Option<Index>,
     pub groups: BTreeMap<StickId, Group>,
-    /// The last drain, disable or enable order for each group, keyed by the group's identity
-    /// ([`GroupOrder::group`]).
+    /// The last drain, disable or enable order for each group. The key is a hash of the group's
+    /// name or targets ([`GroupOrder::group`]).
     pub orders: BTreeMap<u64, LoggedOrder>,
     pub labels: Labels,
     pub addresses: Addresses,
@@ -141,8 +143,10 @@ impl Agreement {
         group.is_some_and(|group| group.agreed.takes_new)
     }
 
-    /// Records that no node uses a state older than the log index `passed`. Disabled groups and
-    /// changes of `expiration` up to that index take full effect.
+    /// Records that no node still routes by a state older than the log index `passed`. The clients
+    /// of groups that were disabled up to that index may now get other groups. If `expiration` was
+    /// last changed up to that index, sticks close to their expiry may be evicted again without
+    /// asking the nodes.
     pub fn pass(&mut self, passed: Index) {
         self.expiration_fence = self.expiration_fence.filter(|&fence| fence > passed);
         for group in self.groups.values_mut() {
@@ -299,9 +303,11 @@ impl Agreement {
         }
     }
 
-    /// Returns the agreed `expiration` of each service that differs from the top level. The
-    /// majority's value applies; without a majority, the previous value; without that, the longest.
-    /// `default_before` is the previous top-level `expiration`.
+    /// Returns the agreed `expiration` of each service, omitting services that use the top-level
+    /// value. `default_before` is the previous top-level `expiration`.
+    ///
+    /// A service gets the value that a majority of the voters has configured. Without a majority,
+    /// it keeps its previous value. If it has none, it gets the longest configured value.
     fn agreed_service_expirations(&self, default_before: Option<u64>) -> ServiceExpirations {
         let configs = self.members.values().filter_map(|it| it.config.as_deref());
         let stated = configs.flat_map(|it| it.service_expirations.keys());
@@ -385,9 +391,9 @@ impl Agreement {
         });
     }
 
-    /// Computes a group's agreed state. Its status is the most severe one that `configs`, the
-    /// operators' `order` or the health checks give it. A group that only some members have is at
-    /// least Draining, and a group that no member has is Disabled.
+    /// Computes a group's agreed state. Its status is the most severe one from the members'
+    /// `configs`, a drain or disable `order`, and the health checks. A group that only some members
+    /// have is at least Draining, and a group that no member has is Disabled.
     fn agreed_group(
         &self,
         id: StickId,
@@ -467,7 +473,8 @@ fn format_nodes(nodes: &[NodeId]) -> String {
     }
 }
 
-/// A tally of the values that the present members have configured for one setting.
+/// A tally of the values that the members have configured for one setting. Members that were
+/// declared absent are left out.
 struct Values<T> {
     /// The number of voters that have configured each value.
     by_voters: BTreeMap<T, usize>,

@@ -1,8 +1,9 @@
 //! Applies claims: requests to add clients that a node has served without a leader.
 //!
-//! A claim is accepted unless another part of the cluster has served the client with another group
-//! meanwhile. If that other part was a majority, its group stays, because a majority guarantees one
-//! group per client. If both nodes were without a leader, the group that the client used last wins.
+//! A conflict arises if another node has served the same client with another group meanwhile. If
+//! that node was part of a majority, its group stays, because a majority guarantees one group per
+//! client. If both nodes were without a leader, the group that the client used last wins. A claim
+//! for a Disabled group never replaces an existing stick.
 
 use std::sync::Arc;
 
@@ -17,8 +18,8 @@ use crate::stick_table::replicated::ops::{Claim, Outcome, STARTS};
 use crate::stick_table::store::shard_of;
 
 /// Clients that were served without a leader may fill the table up to this multiple of its limit.
-/// The room is needed because the table still has sticks that would have expired if log time had
-/// advanced.
+/// The room is needed because log time stands still without a leader, so the table still has sticks
+/// that would otherwise have expired.
 const OVERFILL: u64 = 2;
 /// The duration of a lease: the time for which a node may still route by an outdated replica. This
 /// value affects the replicated state, so it must be equal on all nodes.
@@ -70,8 +71,9 @@ impl TableState {
             // Keep the stick's version, because other nodes may be using the stick.
             let is_newer = !is_contested || self.was_used_later(claim, entry, now);
             let keeps_expiry = claim.majority_since.is_some() || !is_newer;
-            // After a crash, the claim's expiry is only an estimate. It must not make the stick
-            // look recently used.
+            // If the sending node has crashed since, the time of the client's last activity is
+            // unknown, and the new expiry is only an estimate. That estimate must not make the
+            // stick look recently used.
             let hides_use = claim.idle_ms.is_none() && self.rules >= STARTS;
             self.entries.change(&mut shard, at, slot, |entry| {
                 entry.visits = if entry.is_provisional() {
@@ -107,8 +109,9 @@ impl TableState {
             return false;
         }
         if entry.is_provisional() {
-            // A stick without an established connection conflicts only if a majority was running.
-            // Otherwise it comes from an old proposal that was waiting for a leader.
+            // Another node's stick without an established connection is a conflict only if a
+            // majority was running. Otherwise the stick comes from an old lookup that was waiting
+            // for a leader, and the client has not used it.
             return of_others && claim.majority_since.is_some();
         }
         let expiration_ms = self.lifetime_ms(entry.ip);
@@ -134,9 +137,9 @@ impl TableState {
         !entry.is_held() && claim.idle_ms.is_some_and(is_later)
     }
 
-    /// Applies `Op::Expire`: a stick has expired by the clock of a node without a leader. The stick
-    /// is not removed at once, because another node may have just used it. It lives just long
-    /// enough for such a use to be reported.
+    /// Applies `Op::Expire`, which reports that a stick has expired by the clock of a node without
+    /// a leader. The stick is not removed at once, because another node may have just used it. Its
+    /// life is shortened to the time within which such a use would be reported.
     pub(super) fn expire(&mut self, now: Now, key: &Key, serial: u64, expires: LogTime) -> Outcome {
         let end = after(
             now.time,

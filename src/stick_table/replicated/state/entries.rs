@@ -41,11 +41,11 @@ pub(in super::super) struct Entries {
     pub counts: Counts,
     /// The number of sticks of UDP clients that no server has answered.
     pub unanswered: u64,
-    /// The number of clients that have got their first answer from a server, without another
-    /// answered client having been evicted to make room for them yet.
+    /// The number of evictions that are still needed to make room for UDP clients that a server has
+    /// answered for the first time. Such clients entered the table without evicting anybody.
     pub evictions_due: u64,
-    /// The service of each client that got its first answer in the current log entry.
-    /// `evictions_due` includes these clients.
+    /// The service of each UDP client whose first answer from a server was reported in the current
+    /// log entry. `evictions_due` includes these clients.
     pub first_answers: Vec<ServiceId>,
     /// Whether the set of sticks marked for removal has changed, so that `Agreed::fences` must be
     /// rebuilt.
@@ -142,8 +142,8 @@ impl Entries {
         self.groups.keys().copied()
     }
 
-    /// Yields, in ascending order, the log index at which each stick that awaits removal was
-    /// marked.
+    /// Yields the log indexes at which sticks were marked for removal, in ascending order. There is
+    /// one index for each marked stick that is still in the table.
     pub fn removals(&self) -> impl Iterator<Item = Index> + '_ {
         self.removed.iter().map(|removed| removed.at)
     }
@@ -197,8 +197,9 @@ impl Entries {
         self.remove(&mut replica.lock(at), at, position.slot);
     }
 
-    /// Ends all holds that `members` (a bit mask) have on sticks. Each affected stick lives at
-    /// least until the time that `until` returns for it.
+    /// Drops the reports of open connections that `members` (a bit mask) have made, so that those
+    /// sticks can expire again. Each affected stick lives at least until the time that `until`
+    /// returns for it.
     pub fn end_holds(&mut self, members: u64, until: impl Fn(&Entry) -> LogTime) {
         self.for_each_of(members, |entries, shard, at, slot| {
             if shard.entry(slot).holders() & members != 0 {
@@ -210,11 +211,11 @@ impl Entries {
         });
     }
 
-    /// Clears the bits of `members`, which have left the cluster, from all sticks.
+    /// Removes `members` (a bit mask), which have left the cluster, from all sticks.
     ///
-    /// A new stick that only those members were connecting with becomes active, and lives until the
-    /// time that `until` returns. A removed member may not have noticed its removal, and may still
-    /// establish the connection.
+    /// If only those members were connecting with a new stick, the stick is treated as established,
+    /// and lives until the time that `until` returns. The reason is that a member may not have
+    /// noticed its removal, and may still establish the connection.
     pub fn remove_members(&mut self, members: u64, until: impl Fn(&Entry) -> LogTime) {
         self.end_holds(members, &until);
         self.for_each_of(members, |entries, shard, at, slot| {

@@ -99,7 +99,8 @@ pub(in super::super) struct ExpiryOrders(BTreeMap<ServiceId, Order>);
 
 #[derive(Debug, Default)]
 struct Order {
-    /// The service's numbers of sticks. They include held sticks, which are not in `by_rank`.
+    /// The service's numbers of sticks. They include sticks with open connections, which are not in
+    /// `by_rank`.
     share: Share,
     by_rank: [SortedSet<PackedKey>; EvictionRank::COUNT],
     /// A lower bound for the expiry times in `by_rank`. It is only an optimisation, and may differ
@@ -108,8 +109,9 @@ struct Order {
 }
 
 impl ExpiryOrders {
-    /// Adds `change` to the service's number of answered or unanswered sticks. Count a stick before
-    /// inserting its key, and uncount it only after removing its key.
+    /// Adds `change` to the service's number of sticks. UDP clients that no server has answered
+    /// (`is_unanswered`) are counted separately. Count a stick before inserting its key, and
+    /// uncount it only after removing its key.
     pub fn count(&mut self, service: ServiceId, is_unanswered: bool, change: i64) {
         let share = &mut self.0.entry(service).or_default().share;
         share.service = service;
@@ -157,8 +159,8 @@ impl ExpiryOrders {
         firsts.min_by_key(age).filter(|it| it.expires <= by)
     }
 
-    /// Yields the eviction candidates whose visits are listed in `clients`, in the order of
-    /// eviction.
+    /// Yields the sticks that may be evicted, in the order of eviction. `clients` lists the
+    /// eviction ranks to include.
     pub fn evictable(
         &self,
         among: EvictionScope,

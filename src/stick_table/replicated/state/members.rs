@@ -27,9 +27,9 @@ impl TableState {
         let Some(member) = self.agreement.members.get(&node) else {
             return Outcome::Stale;
         };
-        // A new process of a node that is still registered may come from an upgrade, and then has
-        // the old process's connections. It must answer the questions and idle checks that are
-        // still open.
+        // If the node's old process is still registered, the new process may come from an upgrade,
+        // and may have taken over the connections. It must then answer the pending queries about
+        // open connections in the old process's place.
         let takes_over = member.is_registered && member.boot != boot && self.rules >= QUESTIONS;
         if takes_over {
             let questions = &self.entries.replica.questions;
@@ -73,8 +73,8 @@ impl TableState {
         Outcome::Done
     }
 
-    /// Clears a silent node's `has_claims` and `is_starting` flags, so that no other node waits for
-    /// a dead node. If the node is still running, it announces the flags again.
+    /// Clears a silent node's `has_claims` and `is_starting` flags, so that starting nodes do not
+    /// wait for a dead node. If the node is still running, it announces the flags again.
     fn forget_announcements(&mut self, node: NodeId) {
         if self.rules >= STARTS {
             self.announce(node, |it| (it.has_claims, it.is_starting) = (false, false));
@@ -93,8 +93,9 @@ impl TableState {
         Outcome::Done
     }
 
-    /// Applies `Op::Unregister`: ends the registration of the process `boot`, and its holds on
-    /// sticks. The sender `by` is either the leader, if the node is silent, or the node itself.
+    /// Applies `Op::Unregister` to the process of `node` with the id `boot`. That process's open
+    /// connections no longer keep sticks from expiring. The sender `by` is either the leader, if
+    /// the node is silent, or the node itself.
     pub(super) fn unregister(&mut self, now: Now, by: NodeId, node: NodeId, boot: u64) -> Outcome {
         let member = self.agreement.members.get(&node);
         if !member.is_some_and(|member| member.config.is_some() && member.boot == boot) {
@@ -118,8 +119,8 @@ impl TableState {
         self.update_agreement(now)
     }
 
-    /// Updates the members to match the Raft membership. Nodes that have left lose their holds on
-    /// sticks, and their configurations are dropped.
+    /// Updates the members to match the Raft membership. The configurations of nodes that have left
+    /// are dropped, and their open connections no longer keep sticks from expiring.
     pub(super) fn set_members(&mut self, now: Now, membership: &Membership) {
         self.agreement.has_membership = true;
         let mut left = 0;
@@ -139,8 +140,8 @@ impl TableState {
         }
     }
 
-    /// Unregisters the node and ends its holds on sticks. Each stick that it held lives for a full
-    /// `expiration` from now.
+    /// Unregisters the node, so that its open connections no longer keep sticks from expiring. Each
+    /// of those sticks lives for at least a full `expiration` from now.
     fn end_registration(&mut self, now: Now, node: NodeId) {
         let until = self.full_expiration(now);
         let member = self.agreement.members.get_mut(&node);

@@ -8,10 +8,10 @@ mod claims; // adds clients that nodes have served without a leader
 pub(super) mod entries; // changes sticks, and keeps their counts up to date
 pub(super) mod expiry_order; // the order in which each service's sticks expire or are evicted
 mod members; // the members of the cluster, and their registrations
-mod operations; // assigns, moves, holds, renews, releases and removes sticks
+mod operations; // assigns, moves, renews and removes sticks, and records open connections
 mod orders; // operators' drain, disable and enable orders
 mod placements; // operators' commands that move or import a stick
-pub(super) mod servers; // the labels and addresses that belong to each stick id
+pub(super) mod servers; // the number, name and server addresses of each group
 mod sorted; // a memory-efficient sorted set, used for the order of expiry
 #[cfg(test)]
 pub(super) mod tests;
@@ -252,9 +252,9 @@ impl TableState {
     /// this before applying each command.
     pub fn use_version(&mut self, version: u16) {
         if self.rules < APPLIED_ORDERS && version >= APPLIED_ORDERS {
-            // Drop the records of ended orders. Older versions ended a `--keep` order when its
-            // group was removed from a file. Without such a record, the nodes that have saved the
-            // order send it again.
+            // Drop the records of drain and disable orders that have ended. Older versions
+            // ended a `--keep` order when its group was removed from a configuration file. Once
+            // that record is gone, the nodes that have saved the order send it again.
             self.agreement
                 .orders
                 .retain(|_, it| it.order.status.is_some());

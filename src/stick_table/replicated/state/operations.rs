@@ -36,7 +36,7 @@ enum Standing {
 
 impl TableState {
     /// Applies `Op::Assign`: returns the client's stick. If the client has no usable stick, it gets
-    /// a new one with the `proposed` group. `first` is the initial visit level of a new client.
+    /// a new one with the `proposed` group. `first` is the initial eviction rank of a new client.
     pub(super) fn assign(
         &mut self,
         now: Now,
@@ -230,9 +230,13 @@ impl TableState {
     /// Makes room for one more stick of `service`, or returns the outcome with which the request
     /// fails.
     ///
-    /// A full table first removes expired sticks. If answered clients alone still fill it, one of
-    /// them is evicted if the settings allow that, but never for an unanswered UDP client. In the
-    /// other cases, the new stick may exceed the limit for a moment.
+    /// A full table first removes expired sticks. What happens next depends on UDP clients that no
+    /// server has answered, because those are evicted in the background:
+    ///
+    /// - If the table would have room without them, the new stick may exceed the limit for a
+    ///   moment.
+    /// - Otherwise the request fails, unless the settings allow an eviction. In that case another
+    ///   client is evicted; for a new UDP client, only after a server has answered it.
     pub(super) fn make_room(
         &mut self,
         now: Now,
@@ -277,11 +281,12 @@ impl TableState {
     }
 
     /// Returns whether a stick has less than a quarter of its `expiration` left, so that it can be
-    /// evicted without an idle check.
+    /// evicted without asking the nodes for open connections.
     ///
-    /// This is safe because no node routes by its replica in the second half of a stick's life, and
-    /// earlier activity is reported within a sixth of `expiration`. Returns `false` while some node
-    /// may still use an old value of `expiration`.
+    /// Such a stick cannot have unreported connections. In the second half of a stick's life, every
+    /// new connection needs a lookup through the log, which renews the stick. Earlier connections
+    /// are reported within a sixth of `expiration`. Returns `false` while some node may still use
+    /// an old value of `expiration`.
     pub(in super::super) fn is_close_to_expiry(&self, entry: ExpiryKey, time: LogTime) -> bool {
         let left = entry.expires.0.saturating_sub(time.0);
         let is_close = left.saturating_mul(4) < self.agreed().expiration_ms_of(entry.service);
@@ -421,8 +426,8 @@ impl TableState {
         })
     }
 
-    /// Applies `Op::Release`: ends the sender's hold on a stick, because the client has no open
-    /// connections on that node any more.
+    /// Applies `Op::Release`: records that the client has no open connections on the sending node
+    /// any more. The stick can expire again unless another node has some.
     pub(super) fn release(
         &mut self,
         now: Now,
@@ -439,8 +444,9 @@ impl TableState {
             entry.note_answer();
             entry.nodes &= !sender.bit;
             entry.extend(activity.min(now.time), expiration_ms);
-            // Keep the stick for at least five sixths of its lifetime from now. While it was held,
-            // any node may have routed the client by its replica without having reported that yet.
+            // Keep the stick for at least five sixths of its lifetime from now. While the stick
+            // could not expire, any node may have routed the client by its replica, and may not
+            // have reported that yet.
             entry.extend(now.time, expiration_ms - expiration_ms / 6);
         })
     }
@@ -461,9 +467,9 @@ impl TableState {
         self.update_agreement(now)
     }
 
-    /// Applies `Op::Leave`, for a client that has a better group available. With `at_once`, marks
-    /// the stick for removal. Otherwise starts an idle check, unless the stick is known to be in
-    /// use.
+    /// Applies `Op::Leave`, for a client that should change to another group. With `at_once`, marks
+    /// the stick for removal. Otherwise asks all nodes for the client's open connections, unless
+    /// the stick is already known to be in use.
     pub(super) fn leave(&mut self, now: Now, key: &Key, version: Index, at_once: bool) -> Outcome {
         let outcome = self.change_entry(key, version, false, |entry| {
             let is_idle = entry.state == EntryState::Active && !entry.is_held();

@@ -1,9 +1,9 @@
 //! Applies operators' drain, disable and enable orders.
 //!
-//! An order names its group by an *identity*, an id that does not change when the group is
-//! renumbered. The state machine applies an order to the groups that members have sent with that
-//! identity. Nodes of older versions apply orders themselves, and send the resulting status with
-//! their configuration.
+//! An order names its group by an *identity*: a hash of the group's name or targets, which does not
+//! change when the group is renumbered. The state machine applies an order to the groups that
+//! members have sent with that identity. Nodes of older versions apply orders themselves, and send
+//! the resulting status with their configuration.
 //!
 //! While configuration files differ, members may send one group with several identities, for
 //! example during a rename. All those identities get the same order. An order is kept even after
@@ -22,7 +22,8 @@ use crate::stick_table::replicated::ops::{
     GroupOrder, LoggedOrder, MemberConfig, NO_GROUP, Outcome,
 };
 
-/// The pairs of stick id and group identity that occur in the members' configurations.
+/// For each group in any member's configuration: its id in the stick table, and the hash by which
+/// drain and disable orders refer to it (its identity).
 pub(super) struct Identities(BTreeSet<(StickId, u64)>);
 
 impl Identities {
@@ -30,9 +31,12 @@ impl Identities {
         self.0.range((id, 0)..=(id, u64::MAX)).map(|it| it.1)
     }
 
-    /// Returns the stick ids that share a group identity with another stick id. This happens
-    /// briefly if members start together with differently numbered files. Such a stick id then
-    /// stands for different groups on different members, so those groups must not share an order.
+    /// Returns the group ids whose identity (the hash of a group's name or targets) also occurs
+    /// under another id.
+    ///
+    /// This happens briefly if members start together, and their configuration files number the
+    /// groups differently. One id then stands for different groups on different members, and a
+    /// drain or disable order for one of those groups must not spread to the others.
     fn disputed(&self) -> BTreeSet<StickId> {
         let mut ids = BTreeMap::new();
         let pairs = self
@@ -44,8 +48,9 @@ impl Identities {
 }
 
 impl TableState {
-    /// Applies `Op::Order`: stores a drain, disable or enable order for all identities of its
-    /// group. `number` is the group's stick id.
+    /// Applies `Op::Order`: stores a drain, disable or enable order. If members have the group
+    /// under different names, for example during a rename, the order is stored for each name.
+    /// `number` is the group's id in the stick table.
     pub(super) fn order(
         &mut self,
         now: Now,
@@ -89,8 +94,9 @@ impl TableState {
         self.order(now, sender, order, NO_GROUP)
     }
 
-    /// Sets the group to Up in every member's stored configuration, because `enable` overrides the
-    /// files. This includes dead members, whose configurations are still used for another minute.
+    /// Sets the group to Up in every member's stored configuration, because `tcpffee enable`
+    /// overrides the configuration files. This includes dead members, because the cluster keeps
+    /// using a dead member's configuration for a minute.
     fn enable_everywhere(&mut self, number: StickId) {
         let members = self.agreement.members.values_mut();
         for config in members.filter_map(|member| member.config.as_mut()) {
@@ -113,12 +119,13 @@ impl Agreement {
         )
     }
 
-    /// Transfers drain and disable orders to new group identities, for example after a rename. Call
-    /// this after a member has sent the configuration `stated` at log index `at`.
+    /// Keeps drain and disable orders attached to groups that were renamed, or whose targets have
+    /// changed. Call this after a member has sent the configuration `stated` at log index `at`.
     ///
-    /// A group's new identity inherits the order. The old identity loses it once no member uses
-    /// that identity. `before` has the identities before the change, and `is_first` is `true` if
-    /// the member had no configuration yet.
+    /// Orders are stored by a group's identity, a hash of its name or targets. The new identity
+    /// inherits the order, and the old one loses it once no member uses that identity. `before` has
+    /// the identities before the change, and `is_first` is `true` if the member had no
+    /// configuration yet.
     pub(super) fn move_orders(
         &mut self,
         before: &Identities,
@@ -127,8 +134,9 @@ impl Agreement {
         at: Index,
     ) {
         let after = self.identities();
-        // Skip ambiguous stick ids only for a member's first configuration. In a later one, an
-        // identity under two ids means that groups have swapped names, so their orders must move.
+        // If one group name occurs under two ids, skip those ids, but only for a member's first
+        // configuration. In a later configuration, it means that groups have swapped names, so
+        // their drain and disable orders must move.
         let disputed = is_first.then(|| after.disputed());
         let mut changes = Vec::new();
         for &(id, new) in after.0.difference(&before.0) {
@@ -136,16 +144,16 @@ impl Agreement {
                 continue;
             }
             let old = before.of(id).filter_map(|it| self.orders.get(&it));
-            // The new identity may already have an order, from a node that was cut off. The newest
-            // order wins.
+            // A node that was cut off may already have sent a drain or disable order under the
+            // group's new name. The newest order wins.
             let own = self.orders.get(&new).filter(|it| it.order.status.is_some());
             let newest = old.chain(own).max_by_key(|it| it.at);
             for (newest, group) in newest
                 .into_iter()
                 .flat_map(|it| after.of(id).map(move |group| (it, group)))
             {
-                // Do not pass an enable order on to the new identity: its override of the files has
-                // already been applied.
+                // Do not pass an enable order on to the group's new name, because that order has
+                // already overridden the status in the configuration files.
                 let status = newest.order.status.filter(|it| *it != Status::Up);
                 let order = GroupOrder {
                     group,

@@ -1,6 +1,7 @@
-//! Stores which servers a stick id stands for: the label of its group, the address in use for each
-//! host name, and the addresses that nodes have discovered. The state machine mostly just stores
-//! these values; each node applies them to its own groups.
+//! Stores which servers each group stands for: the group's number and hashes of its name and
+//! targets (its label), the address in use for each host name, and the addresses that nodes have
+//! discovered. The state machine mostly just stores these values; each node applies them to its own
+//! groups.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -83,8 +84,8 @@ impl TableState {
 }
 
 impl Agreement {
-    /// Returns whether this stick id is still in use, by sticks or in any member's configuration.
-    /// Absent members are included.
+    /// Returns whether this group id is still in use, by sticks or in any member's configuration.
+    /// Members that were declared absent are included.
     fn has_group(&self, id: StickId) -> bool {
         let mut configs = self.members.values().filter_map(|it| it.config.as_ref());
         self.groups.contains_key(&id) || configs.any(|config| config.group(id).is_some())

@@ -27,13 +27,16 @@ use crate::stick_table::store::StoredEntry;
 use crate::stick_table::{Cursor, Key, KeyRef};
 use crate::util::clock::in_ms;
 
-/// The numbers of queued operations and of unanswered batches at which this node pauses adding its
-/// fallback table's clients to the log. Otherwise new clients would wait behind all of those.
+/// Limits on the number of queued operations and on the number of unanswered batches. At either
+/// limit, this node pauses adding the clients that it served without a leader to the log. Otherwise
+/// new clients would wait behind all those operations.
 const MAX_QUEUED: (usize, usize) = (512, 8);
-/// The number of sticks that one tick examines while the node adds its fallback table to the log.
+/// The number of sticks that one tick examines, while the node adds the clients that it served
+/// without a leader to the log.
 const PER_TICK: usize = 2_048;
-/// The time within which the leader ends the holds of a node that it has lost. Ending a hold
-/// extends the stick's expiry, which must not be mistaken for activity of the client.
+/// The time within which the leader unregisters a node that has gone silent. That extends the life
+/// of every stick with open connections on the node, and such an extension must not be mistaken for
+/// activity of the client.
 const HOLDS_END_WITHIN: Duration = REGISTRATION_TIMEOUT.saturating_add(Duration::from_secs(2));
 
 static YIELDED: RateLimit = RateLimit::new();
@@ -56,11 +59,11 @@ pub(in super::super) enum ClaimProgress {
 /// without a leader).
 enum AfterClaim {
     LogAnswers,
-    /// The claim is not settled. The next pass through the fallback table sends it again, if that
-    /// table still has the client.
+    /// The client has not been added to the log yet. The next pass through the fallback table tries
+    /// again, if that table still has the client.
     Undecided,
-    /// The log has accepted the claimed group, but a failed connect has moved the client to another
-    /// group meanwhile. A second claim must correct the group.
+    /// The log has added the client with the requested group, but a failed connect has moved the
+    /// client to another group meanwhile. A second `Op::Claim` must correct the group.
     Correct {
         used: Use,
         expires: LogTime,
@@ -75,8 +78,8 @@ pub(in super::super) struct Claims {
     proposer: Arc<Proposer>,
     reports: Arc<Reports>,
     fallback: Arc<Fallback>,
-    /// The keys whose claims are in flight. A key is not claimed twice at once, because the second
-    /// claim could lose against the first.
+    /// The keys for which an `Op::Claim` is in flight. There is at most one for each key, because
+    /// the log could treat the first as a conflicting assignment and reject the second.
     claims_out: Mutex<HashSet<Key>>,
 }
 
@@ -147,9 +150,10 @@ impl Claims {
         self.fallback.absence().filter(|_| !decides_alone)
     }
 
-    /// Unregisters this process, to end all its holds on sticks in the log. This is needed because
-    /// the node stopped tracking those holds when it began to serve without a leader. The process
-    /// then registers again, and reports the holds that it still needs.
+    /// Unregisters this process, so that the log drops all its reports of open connections
+    /// (`Op::Hold`). This is needed because the node stopped tracking those reports when it began
+    /// to serve without a leader. The process then registers again, and reports the connections
+    /// that are still open.
     fn end_old_holds(&self) {
         let (node, boot) = (self.cx.identity.node, self.cx.identity.boot);
         self.proposer.push(QueuedOp {
@@ -158,8 +162,8 @@ impl Claims {
         });
     }
 
-    /// Sends the claim for one client of the fallback table immediately, because a connection is
-    /// waiting for that client to be in the log.
+    /// Queues the request that adds one client of the fallback table to the log, ahead of that
+    /// client's turn. Call this when a connection of the client is waiting.
     pub fn claim_now(&self, key: &Key) {
         let now = self.cx.runtime.running_time();
         if let Some(absence) = self.absence_to_claim()
@@ -190,8 +194,9 @@ impl Claims {
         }
     }
 
-    /// Queues an [`Op::Claim`] for a client whose key is already in `claims_out`. `first_unseen`
-    /// and `majority_since` become the fields of the same name in [`Claim`].
+    /// Queues an [`Op::Claim`], which adds a client from the fallback table to the log. The
+    /// client's key must already be in `claims_out`. `first_unseen` and `majority_since` become the
+    /// fields of the same name in [`Claim`].
     fn push_claim(&self, used: Use, first_unseen: u64, majority_since: Option<LogTime>) {
         let (state, now) = (self.fallback.state(), self.cx.runtime.running_time());
         let is_known = state.crashed_at.is_none_or(|at| used.active_at > at);
@@ -216,14 +221,14 @@ impl Claims {
         });
     }
 
-    /// Handles the log's answer to a claim, given as log index and outcome. `answer` is `None` if
-    /// the proposal failed; the next pass then repeats the claim. Returns `true` if the client is
-    /// routed by the log from now on.
+    /// Handles the log's answer to a request to add a client that was served without a leader.
+    /// `answer` is the log index and the outcome, or `None` if the proposal failed; the request is
+    /// then repeated later. Returns `true` if the client is routed by the log from now on.
     pub fn claim_done(&self, claimed: &Use, answer: Option<(Index, Outcome)>) -> bool {
         let next = self.take_answer(claimed, answer);
         if let AfterClaim::Correct { used, expires } = next {
-            // Claim the new group. This second claim loses only if another node has used the stick
-            // since the first claim.
+            // Send a second `Op::Claim` with the client's new group. It replaces the group from the
+            // first one, unless another node has used the stick in between.
             let claimed_at = expires.0.saturating_sub(self.expiration_ms_of(&used.key));
             self.push_claim(used, u64::MAX, Some(LogTime(claimed_at)));
             return false;
@@ -253,8 +258,9 @@ impl Claims {
             return AfterClaim::Undecided;
         };
         if used.group != claimed.group {
-            // Correct only a stick that this node's claim has created. An older stick may belong to
-            // the majority, whose group must stay.
+            // If a majority kept running, correct only a stick that this node's `Op::Claim` has
+            // just created. An older stick may be in use on the majority's nodes, so its group must
+            // stay.
             let is_own = |it: &AssignedEntry| it.version == index || !self.fallback.had_majority();
             return match given {
                 Some(given) if given.group == claimed.group && is_own(&given) => {
@@ -278,8 +284,8 @@ impl Claims {
         AfterClaim::LogAnswers
     }
 
-    /// Switches the record in `slot` from the fallback table to the stick that the log has
-    /// returned. The record keeps its connections if the group is unchanged.
+    /// Makes the record in `slot` use the stick `given`, which the log has returned, instead of the
+    /// fallback table's stick. The record keeps its connections if the group is unchanged.
     fn use_claimed(
         &self,
         shard: &mut Shard,
@@ -311,8 +317,9 @@ impl Claims {
         entry.may_be_unanswered = !used.visits.is_answered();
         entry.is_answered |= used.visits.is_answered();
         let is_used_since_claim = entry.open > 0 || used.active_at > claimed.active_at;
-        // Report activity if the client was active after the claim. Also report it in an older
-        // command version, which treats the claim as an `Assign` and leaves the stick provisional.
+        // Report activity if the client was active after the `Op::Claim` was sent. Also report it
+        // in older command versions. They replace `Op::Claim` with `Op::Assign`, so the stick still
+        // looks as if no connection had been established.
         if !log_knows_claims || is_used_since_claim {
             entry.note_activity(self.cx.latest_time());
             self.reports.report(shard, slot);
@@ -373,9 +380,9 @@ impl Claims {
         }
         for (key, serial, expires) in old {
             let (_, shard) = self.records.lock_shard(key.as_ref());
-            // A superseded stick was copied to the fallback table, and has expired or been removed
-            // there. The client may have just returned, so use `Expire` unless an operator removed
-            // it.
+            // A key in `replaced` had its stick copied to the fallback table, where the stick has
+            // since expired or been removed. Use `Remove` only if an operator removed it. Otherwise
+            // use `Expire`, which keeps the stick if the client has just returned.
             let is_replaced = shard.replaced.contains(&key);
             let lapsed_at = contact.log_time.0 + agreed.expiration_ms_of(key.ip.service());
             let op = if is_replaced && shard.removed.contains(&key) {

@@ -154,7 +154,7 @@ impl Fallback {
     }
 
     /// Adjusts a stick of the replica for display on this node. Returns `None` if the fallback
-    /// table has superseded the stick, or if it has expired while the node has no leader.
+    /// table has taken over the key, or if the stick has expired while the node has no leader.
     fn as_shown(&self, entry: EntryView, now: Millis) -> Option<EntryView> {
         if !self.cx.phase.get().is_alone() {
             let own = self.table.get(entry.key.as_ref(), now);

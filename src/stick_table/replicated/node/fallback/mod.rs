@@ -3,8 +3,9 @@
 //! The node then serves *alone*, from its *fallback table*, which is a standalone [`Table`]. An
 //! *absence* lasts from that moment until the log has all clients of the fallback table.
 //!
-//! The fallback table contains only the clients that were served alone. A client that has a stick
-//! in the replica is copied into the fallback table at its first connection.
+//! The fallback table contains only the clients that were in use during the absence. A client that
+//! has a stick in the replica is copied into the fallback table at its first connection, or at once
+//! if it has open connections.
 //!
 //! Log time does not advance without a leader, so the replica's sticks would never expire. Instead
 //! they stay valid for one `expiration`, like the sticks of a saved table after a crash. After that
@@ -45,14 +46,16 @@ pub(super) use claims::{ClaimProgress, Claims};
 /// start. It is saved to disk beside the fallback table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Absence {
-    /// The serial of the next new stick at the time when the node lost the leader.
+    /// The serial (sequence number) that the log's next new stick would have got when the node lost
+    /// the leader.
     serial: u64,
     log_time_ms: u64,
     /// Whether the node has been without a leader for the longest `expiration` of all services. If
     /// so, the replica's sticks are treated as expired, except those that never expire.
     has_lapsed: bool,
-    /// The replica's sticks are treated as expired in every service whose `expiration` is at most
-    /// this long, because the node has been without a leader for this time.
+    /// How long the node had been without a leader when the `expiration` of a service last ran out.
+    /// In services whose `expiration` is at most this long, the replica's sticks are treated as
+    /// expired.
     #[serde(default)]
     lapsed_ms: u64,
 }
@@ -86,8 +89,8 @@ pub(crate) struct Fallback {
     table: Arc<Table>,
     /// The value of `Agreed::index` when this node last began to serve without a leader.
     left_at: AtomicU64,
-    /// Group statuses in the log up to this index are ignored for open connections. They are older
-    /// than the statuses that this node used while it had no leader.
+    /// The log index up to which changes of group statuses do not close open connections. Those
+    /// statuses are older than the ones that this node used while it had no leader.
     outdated_upto: AtomicU64,
     /// The new clients found in log entries that this node had stored, but not applied, when it
     /// lost the leader.
@@ -113,7 +116,8 @@ struct State {
 pub(super) struct Contact {
     pub at: Millis,
     log_time: LogTime,
-    /// Whether a majority of the cluster kept running while this node was cut off.
+    /// Whether a majority of the cluster kept running while this node had no leader. This is an
+    /// estimate, based on how far log time has advanced.
     pub had_majority: bool,
 }
 
@@ -162,7 +166,7 @@ impl Fallback {
         }
     }
 
-    /// Replaces stick ids in the fallback table and its connections, so that clients stay with
+    /// Replaces group ids in the fallback table and its connections, so that clients stay with
     /// their groups. `new_ids` maps each old id to the new id.
     pub fn change_ids(&self, new_ids: &HashMap<StickId, StickId>) {
         self.table.change_ids(new_ids);
@@ -173,13 +177,14 @@ impl Fallback {
         });
     }
 
-    /// Returns the current period of serving without a leader. It lasts until the log has all
-    /// clients served in that period; after that, this returns `None`.
+    /// Returns the period in which this node has served without a leader, if the log does not have
+    /// all the clients from that period yet. Otherwise returns `None`.
     pub fn absence(&self) -> Option<Absence> {
         self.state().absence
     }
 
-    /// Returns whether this node has served clients without a leader that are not in the log yet.
+    /// Returns whether clients that this node served without a leader still have to be added to the
+    /// log.
     pub fn has_claims(&self) -> bool {
         self.may_be_absent() && self.table.entries() > 0
     }
@@ -216,8 +221,9 @@ impl Fallback {
         self.cx.phase.get() != Phase::Joined
     }
 
-    /// Returns the client's key if the client is still in the fallback table. Such a client must be
-    /// added to the log (claimed) before the log or the replica may be used to route it.
+    /// Returns the client's key if this node served the client without a leader, and has not added
+    /// it to the log yet. Until the client is added, neither the log nor the replica may be used to
+    /// route it.
     pub(super) fn unclaimed(&self, client: Client<'_>) -> Option<Key> {
         self.may_be_absent().then(|| self.table.key_of(client))?
     }
@@ -234,8 +240,8 @@ impl Fallback {
         self.state().contact.is_some()
     }
 
-    /// Returns whether this node has given the client's stick to one of its connections, and still
-    /// has a record of that.
+    /// Returns whether a connection on this node uses the client's stick, or did so recently enough
+    /// that the node still has a local record of it.
     fn uses_entry_of(&self, key: &Key) -> bool {
         let record = self.records.find(key.as_ref());
         record.is_some_and(|(shard, slot)| shard.entry(slot).is_some())
@@ -245,8 +251,9 @@ impl Fallback {
         self.state().contact.is_some_and(|it| it.had_majority)
     }
 
-    /// Returns the first lease since the process started or last lost the leader, and records it if
-    /// it is new. Returns `None` if the node has no lease now.
+    /// Returns information about the first lease since the process started or last began to serve
+    /// without a leader. Records that information if the lease is new. Returns `None` if the node
+    /// has no lease now.
     pub(super) fn contact(&self) -> Option<Contact> {
         if !self.cx.has_lease() {
             return None;
@@ -267,8 +274,9 @@ impl Fallback {
         }))
     }
 
-    /// Prepares the fallback table for routing all connections, and moves the open connections into
-    /// it. `leave_log` is called before that move.
+    /// Starts serving without a leader: prepares the fallback table, and moves the open connections
+    /// into it. Before that move, calls `leave_log`, which must stop the routing of connections by
+    /// the log.
     pub(super) fn begin(&self, leave_log: impl FnOnce()) {
         let (replica, now) = (&self.cx.replica, self.cx.runtime.running_time());
         {
@@ -282,8 +290,9 @@ impl Fallback {
                 has_lapsed: false,
                 lapsed_ms: 0,
             });
-            // If the log has created sticks since the absence began, the replica has fresh sticks,
-            // so no longer treat it as expired.
+            // The node may have lost the leader again before it had finished rejoining. If the log
+            // has created sticks in between, the replica has fresh sticks, so no longer treat its
+            // sticks as expired.
             if serial > absence.serial {
                 (absence.has_lapsed, absence.lapsed_ms) = (false, 0);
             }
@@ -302,7 +311,8 @@ impl Fallback {
     }
 
     /// Marks the replica's sticks of a service as expired once the node has been without a leader
-    /// for that service's `expiration`. Call this at each tick while the node serves alone.
+    /// for that service's `expiration`. Call this at each tick while the node serves without a
+    /// leader.
     pub(super) fn lapse_if_due(&self) {
         let expirations = self.table.expirations();
         let mut state = lock(&self.state);
@@ -322,8 +332,9 @@ impl Fallback {
         }
     }
 
-    /// Prepares for routing by the log again. If no majority ran while this node served alone,
-    /// marks the log's group statuses so far as outdated.
+    /// Prepares for routing by the log again. If no majority ran while this node had no leader, the
+    /// log's group statuses are older than the node's own. They are then marked as outdated, so
+    /// that they close no open connections.
     pub(super) fn note_return(&self) {
         if self.state().contact.is_some_and(|it| !it.had_majority) {
             let index = self.cx.replica.peek_agreed().index;
@@ -355,16 +366,17 @@ impl Fallback {
         (state.since + expiration).since(self.cx.runtime.running_time())
     }
 
-    /// Returns a predicate that is `true` for a client whose stick in the replica has expired, as
-    /// of now, while the node was without a leader.
+    /// Returns a predicate that tests whether a client's stick in the replica has expired while the
+    /// node was without a leader. The predicate uses the state at the time of this call.
     fn ended_clients(&self) -> impl Fn(ClientIp) -> bool + use<> {
         let (absence, expirations) = (self.absence(), self.table.expirations());
         move |client| absence.is_some_and(|it| it.has_ended(client, &expirations))
     }
 
-    /// Updates each group's count of outdated sticks, once some of the replica's sticks have
-    /// expired for lack of a leader. Outdated sticks are subtracted from the group's number of
-    /// sticks.
+    /// Counts, for each group, the replica's sticks that no longer apply on this node: they expired
+    /// while there was no leader, or the fallback table has taken over their keys. These sticks are
+    /// subtracted from the group's number of sticks. Does nothing until some sticks have expired in
+    /// this way.
     fn count_lapsed(&self) {
         if !self
             .absence()
@@ -412,7 +424,8 @@ impl Fallback {
         next
     }
 
-    /// Marks the replica's stick as superseded for every key that the fallback table has.
+    /// For every key in the fallback table, records that the replica's stick must no longer be
+    /// used.
     fn replace_known_keys(&self, now: Millis) {
         let mut next = Some(Cursor::START);
         while let Some(from) = next {
@@ -425,8 +438,9 @@ impl Fallback {
         }
     }
 
-    /// Marks the replica's stick for `key` as superseded, so that only the fallback table is used
-    /// for this key. Returns that stick's group and visits, if the stick was valid until now.
+    /// Records that only the fallback table may be used for `key`, and no longer the replica's
+    /// stick. Returns the group and eviction rank of the replica's stick, if that stick was valid
+    /// until now.
     fn replace(&self, shard: &mut Shard, key: KeyRef<'_>) -> Option<(StickId, Visits)> {
         let seen = self.cx.replica.stick(key)?;
         if self.ended_clients()(key.ip) || !shard.replaced.insert(key.to_key()) {

@@ -37,8 +37,8 @@ impl Fallback {
                 table.add_known(key, group, visits, request.now);
             }
         }
-        // Ignore any slot that the connection has already reserved in a group, so that all nodes
-        // without a leader choose the same group.
+        // Ignore any group in which the connection has already reserved room under
+        // `max_connections`, so that all nodes without a leader choose the same group.
         let route = table.route(&RouteRequest {
             slot_in: None,
             ..*request
@@ -51,8 +51,9 @@ impl Fallback {
         self.record_route(&mut shard, route)
     }
 
-    /// Counts a connection that the fallback table has routed in the record of its key. Returns the
-    /// same route, but referring to that record.
+    /// Takes a `route` from the fallback table, and counts the connection in this node's record for
+    /// the client. Returns the same route, but with a reference to that record instead of the
+    /// table's stick.
     fn record_route(&self, shard: &mut Shard, route: Route) -> Route {
         let Route::Group(own) = route else {
             return route;
@@ -68,7 +69,8 @@ impl Fallback {
     }
 
     /// Moves the stick of the record in `slot` into the fallback table, with its connections. Does
-    /// nothing if the log has replaced the stick, or a move of the stick is in flight.
+    /// nothing if the log has replaced or removed the stick, if a move of the stick is in flight,
+    /// or if the fallback table has another group for the client.
     pub(super) fn link(&self, shard: &mut Shard, slot: u32, now: Millis) {
         let record = shard.record(slot);
         let Some((key, entry)) = record.and_then(|it| Some((&it.key, it.entry.as_ref()?))) else {
@@ -155,9 +157,9 @@ impl Fallback {
         Some(route)
     }
 
-    /// Returns whether an open connection's client still belongs to `group`, while the node has no
-    /// leader. The result is only ever `Moved` or `Unknown`, because the rest of the cluster may
-    /// have given the client another group.
+    /// Checks an open connection to `group` while the node has no leader. Returns `Moved` if the
+    /// fallback table has given the client another group, and otherwise `Unknown`. It never returns
+    /// `Valid`, because the rest of the cluster may have given the client another group.
     pub(in super::super) fn standing_alone(&self, key: KeyRef<'_>, group: StickId) -> Standing {
         match self.table.standing(EntryRef::STALE, key, group) {
             Standing::Moved => Standing::Moved,
@@ -200,8 +202,8 @@ impl Fallback {
         self.with_own_entry(stick.key.as_ref(), |now| self.table.import(stick, now))
     }
 
-    /// Moves the client's stick and connections into the fallback table, if there are any, and then
-    /// calls `change` with the current time.
+    /// Moves the client's stick and connections, if it has any, into the table that this node uses
+    /// without a leader. Then calls `change` with the current time.
     fn with_own_entry<T>(&self, key: KeyRef<'_>, change: impl FnOnce(Millis) -> T) -> T {
         let now = self.cx.runtime.running_time();
         let (ip_hash, mut shard) = self.records.lock_shard(key);

@@ -11,14 +11,15 @@ use crate::stick_table::replicated::ops::{Batch, ClientKey, Op};
 use crate::stick_table::{Key, Visits};
 use crate::util::clock::Millis;
 
-/// A stick that an operation in the unapplied end of the log is expected to create. When the node
-/// rejoins, it must not mistake this stick for one that was created while it had no leader.
+/// A stick that is expected to result from a log entry that this node has stored but not applied.
+/// When the node rejoins, it must not mistake this stick for one that another node created after
+/// this node lost the leader.
 #[derive(Clone, Copy)]
 pub(super) struct ExpectedEntry {
     group: StickId,
-    /// The serial that the stick is expected to get. The actual serial is higher if claims or
-    /// operators' moves came before it in the log; the stick is then treated as created after the
-    /// node lost the leader.
+    /// The serial (sequence number) that the stick is expected to get. Other operations that come
+    /// earlier in the log can make the actual serial higher. The stick is then treated as created
+    /// after this node lost the leader.
     serial: u64,
 }
 
@@ -30,13 +31,14 @@ impl Fallback {
         self.copy_unapplied(unapplied, now);
     }
 
-    /// Returns the lowest serial at which the log's stick for this client is treated as created
-    /// after this node lost the leader.
+    /// Returns the lowest serial (a stick's sequence number) that this node had not seen for the
+    /// client when it lost the leader. A stick with this serial or a higher one was written after
+    /// that moment.
     pub(super) fn first_unseen(&self, key: &Key, absence: Absence) -> u64 {
         let group = || self.cx.replica.stick(key.as_ref()).map(|it| it.group);
         let expected = lock(&self.unapplied).get(key).copied();
-        // Use the expected stick only if the replica now has the same group, because a new leader
-        // may have discarded the end of this node's log.
+        // Use the stick expected from the unapplied log entries only if the replica now has the
+        // same group, because a new leader may have discarded those entries.
         let made = expected.filter(|it| Some(it.group) == group());
         made.map_or(absence.serial, |it| it.serial + 1)
     }
@@ -71,8 +73,8 @@ impl Fallback {
         }
     }
 
-    /// Returns whether the client's stick is also used by a connection on this node, or by more
-    /// than one connection anywhere. The log refuses to move such a stick.
+    /// Returns whether a new stick that another node wants to move has further users: a connection
+    /// on this node, or a second connection anywhere. The log refuses to move such a stick.
     fn is_used_by_several(&self, key: &Key) -> bool {
         self.uses_entry_of(key)
             || self.cx.replica.state_of(key.as_ref()) == Some(EntryState::Pinned)

@@ -77,8 +77,8 @@ impl Lookups {
             return Route::Wait;
         }
         let entry = record.entry.as_ref();
-        // Defer the lookup while a move or give-up of the stick is in flight, because its result
-        // must come first.
+        // Defer the lookup while an `Op::Move` or `Op::GiveUp` for the stick is in flight, because
+        // the result of that operation is needed first.
         let is_deferred = entry.is_some_and(|entry| entry.is_moving);
         let proposed = if is_deferred {
             None
@@ -115,8 +115,9 @@ impl Lookups {
         }
     }
 
-    /// Chooses the group to propose for a new client. `at` is the connection's port, and the group
-    /// in which it has already reserved a slot, if any. `now` is `None` if the lookup is a retry.
+    /// Chooses the group to propose for a new client. `at` has the connection's port, and the group
+    /// in which the connection has already reserved room under `max_connections`, if any. `now` is
+    /// `None` if the lookup is a retry.
     ///
     /// The group's stick count includes the client until [`Lookups::settle_proposed`] is called.
     fn choose_group(
@@ -128,8 +129,8 @@ impl Lookups {
     ) -> Option<Proposed> {
         let now = self.balancer.time(now);
         let balance = self.cx.policy.load().balance;
-        // While any node has clients from a time without a leader to add to the log, choose by hash
-        // as that node did. It may have served this client already.
+        // If some node has served without a leader and has not yet added those clients to the log,
+        // choose by hash, as that node did. That node may already have served this client.
         let replica = &self.cx.replica;
         let group =
             if replica.roles.load().claiming.is_empty() || replica.version() < HASHED_STICK_IDS {
@@ -194,9 +195,9 @@ impl Lookups {
         }
     }
 
-    /// Routes the connections that wait for a lookup by the stick that the log has returned. Defers
-    /// the lookup instead if this node has no lease, or if the fallback table is responsible for
-    /// the client.
+    /// Routes the connections that wait for a lookup, using the stick that the log has returned.
+    /// Defers the lookup instead if this node has no lease, serves without a leader, or still has
+    /// to add the client to the log after such a time.
     fn answer_waiters(&self, index: Index, asked: &Key, kind: LookupKind, given: &AssignedEntry) {
         let is_own =
             self.cx.uses_fallback() || self.fallback.unclaimed(kind.client(asked)).is_some();
@@ -216,7 +217,8 @@ impl Lookups {
         let (mut shard, slot) = self.records.find_or_insert(key);
         let known = shard.entry(slot);
         if lookup.waiters.is_empty() {
-            // No connection waits any more. If the log has created a stick for nobody, give it up.
+            // No connection waits any more. If the stick is new and this node does not use it, ask
+            // the log to remove it.
             if given.provisional && known.is_none() {
                 shard.use_entry(slot, given.into());
                 if let Some(answer) = shard.answer(slot, false) {
@@ -260,8 +262,8 @@ impl Lookups {
         is_abandoned
     }
 
-    /// Sends the deferred lookups of this client again. Call this once the client, which this node
-    /// served without a leader, has been added to the log.
+    /// Sends the deferred lookups of this client again. Call this after the log has added a client
+    /// that this node served without a leader.
     pub fn retry_claimed(&self, key: &Key) {
         let (ip, slice) = (key.ip, None);
         self.retry_if_deferred(key, LookupKind::Key);
@@ -357,8 +359,8 @@ impl Lookups {
             return;
         };
         let at = (first.port, first.slot_in);
-        // Send the lookup as a TCP lookup if any TCP connection waits for it. UDP lookups can be
-        // delayed during a flood.
+        // Send the lookup as a TCP lookup if any TCP connection waits for it, because the log may
+        // postpone UDP lookups while a flood of UDP clients overfills the table.
         let mut ports = lookup.waiters.iter().map(|waiter| waiter.port);
         let port = ports.find(|port| !port.is_udp()).unwrap_or(first.port);
         let chosen = self
@@ -452,8 +454,8 @@ fn deferred_lookups(shard: &Mutex<Shard>) -> Vec<(Key, LookupKind)> {
     let mut deferred = std::mem::take(&mut shard.deferred);
     deferred.sort_unstable_by_key(|(slot, kind)| (*slot, *kind as u8));
     deferred.dedup();
-    // Keep a lookup deferred while a move or give-up of its stick is in flight. Otherwise the
-    // lookup could return the stick that is about to be replaced.
+    // Keep a lookup deferred while an `Op::Move` or `Op::GiveUp` for its stick is in flight.
+    // Otherwise the lookup could return the stick that is about to be replaced or removed.
     let is_moving = |&(slot, _): &(u32, LookupKind)| {
         let entry = shard.entry(slot);
         entry.is_some_and(|entry| entry.is_moving)

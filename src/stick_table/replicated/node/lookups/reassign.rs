@@ -5,9 +5,10 @@
 //! - A known client stays, unless its server is dead and the client has no open connection on any
 //!   node. In that case the log assigns another group.
 //! - A known client without open connections also leaves its group if a preferred group is
-//!   available, or if the group's address is gone.
-//! - A stick with which no connection was ever established is given up when its last connection
-//!   attempt ends.
+//!   available, or if the server's address is no longer in DNS. A stick that all visitors of a site
+//!   share moves to a preferred group even with open connections.
+//! - A stick that never had an established connection is removed when its last connection attempt
+//!   ends.
 
 use tcpffee_raft::ids::{Index, LogTime};
 
@@ -100,9 +101,13 @@ impl Lookups {
         Route::Wait
     }
 
-    /// Returns whether a known client should get another group because its server is dead. That
-    /// requires that only failing health checks keep its group out, that no open connection of the
-    /// client is known, and that another group is available. Always `false` without a leader.
+    /// Returns whether a known client should get another group because its server is dead. All of
+    /// these must hold:
+    ///
+    /// - Failing health checks are the only reason why the client's group is out of service.
+    /// - No open connection of the client is known.
+    /// - Another group is available.
+    /// - This node is not serving without a leader.
     fn has_lost_server(
         &self,
         entry: &LocalEntry,
@@ -129,9 +134,10 @@ impl Lookups {
         is_understood && self.cx.replica.peek_agreed().is_out_by_checks(group)
     }
 
-    /// Asks the log for another group if a known client should leave its current one, because a
-    /// preferred group is available or the group's address is gone. Returns `None` if the client
-    /// stays.
+    /// Asks the log for another group if a known client should leave its current one. That is the
+    /// case if a preferred group is available, or if the server's address is no longer in DNS. In
+    /// the second case, refuses the connection if no other group is available. Returns `None` if
+    /// the client stays.
     pub fn leave_if_outranked(&self, ask: &RouteRequest<'_>) -> Option<Route> {
         if !ask.groups.has_preferences() || self.cx.replica.version() < SERVICES {
             return None;
@@ -160,8 +166,9 @@ impl Lookups {
         if has_to_leave && candidates_for(ask.groups, ask.port, key, &[], ask.now).is_empty() {
             return Some(Route::Refuse(Refusal::NoGroup));
         }
-        // Move a client to a preferred group only if it is identified by its full key. A lookup by
-        // address is for a further port of an existing session, which must not move.
+        // Move a client to a preferred group only if the connection has the client's full key. A
+        // connection identified only by its address belongs to an existing session on another port,
+        // and must stay with that session's group.
         let leaves = has_to_leave
             || (matches!(ask.client, Client::Key(_))
                 && self.cx.has_lease()

@@ -13,8 +13,9 @@ use crate::util::clock::Millis;
 /// without a leader. The log has no stick with this version.
 pub(in super::super) const FALLBACK: Index = Index(0);
 
-/// The cap on reported activity times. Before the first lease, the upper bound for log time is
-/// `u64::MAX`; the cap leaves room to report later activity with a higher time.
+/// The cap on the activity times that a node reports. A node estimates the log time as `u64::MAX`
+/// until it has a lease. Each report needs a higher time than the one before, so the cap leaves
+/// room for later reports.
 pub(super) const LATEST_ACTIVITY: u64 = u64::MAX / 2;
 
 /// This node's local state for one stick: its connections, and what has been reported to the log.
@@ -26,22 +27,26 @@ pub(in super::super) struct LocalEntry {
     pub group: StickId,
     /// The stick's version in the log, or [`FALLBACK`] if the stick belongs to the fallback table.
     pub version: Index,
-    /// The stick in the fallback table that counts the same connections. It is `EntryRef::STALE` if
-    /// the fallback table is not used for this key.
+    /// A reference to the client's stick in the fallback table, which this node uses without a
+    /// leader. That stick counts the same connections. `EntryRef::STALE` if the client is routed by
+    /// the log.
     pub own: EntryRef,
-    /// The stick's expiry time, as of the log's last answer to this node.
+    /// The stick's expiry time, as this node last got it from the replica or from a lookup through
+    /// the log.
     pub expires: LogTime,
-    /// The latest log index that this node had seen when it last gave the stick to a connection.
+    /// The log index at which this node last looked up the stick for a connection, in the replica
+    /// or through the log.
     pub known_at: Index,
     /// Whether the stick may be moved to another group: one connection of this node created it, and
     /// no other connection has used it.
     pub is_movable: bool,
-    /// Whether a move or a give-up of the stick is in flight. Until it is answered, new connections
-    /// must be looked up through the log.
+    /// Whether an `Op::Move` or `Op::GiveUp` for the stick is in flight. Until it is answered, new
+    /// connections must be looked up through the log.
     pub is_moving: bool,
     /// The number of established connections that use the stick.
     pub open: u32,
-    /// The number of connections that use the stick and are still connecting.
+    /// The number of connections that use the stick and are still connecting. It includes UDP
+    /// sessions without an answer, and connections whose server has stopped acknowledging data.
     pub connecting: u32,
     /// An upper bound for the log time of the client's last activity. 0 if no connection was ever
     /// established and no datagram delivered.
@@ -56,11 +61,11 @@ pub(in super::super) struct LocalEntry {
     pub may_be_unanswered: bool,
     /// Whether a connection of this node has been established with the stick.
     pub is_answered: bool,
-    /// Whether `connecting` may include a UDP session that delivers datagrams without getting an
-    /// answer.
+    /// Whether a UDP session may be sending datagrams with this stick without getting an answer.
+    /// Such a session is counted in `connecting`.
     pub has_sender: bool,
-    /// The highest visit level that the log is known to have for the client, or that this node has
-    /// reported. A lost report is not repeated; the level is reported again when the client gets a
+    /// The client's eviction rank: the highest that the log is known to have, or that this node has
+    /// reported. A lost report is not repeated; the rank is reported again when the client gets a
     /// new record.
     pub visits: Visits,
     /// Whether the stick's first connection has been established, and the report about it has not
@@ -78,8 +83,9 @@ pub(in super::super) enum Hold {
     No,
     /// An `Op::Hold` or `Op::Release` for the stick is in flight.
     Changing,
-    /// The log may or may not have the hold, for example because an answer was lost. The next
-    /// report is an `Op::Hold` or `Op::Release`, to settle this.
+    /// The log may or may not count this node's open connections with the stick, for example
+    /// because an answer was lost. The next report is an `Op::Hold` or `Op::Release`, to settle
+    /// this.
     Unknown,
     Yes,
 }
@@ -95,9 +101,10 @@ impl LocalEntry {
 
     /// Records activity of the client. `latest` is an upper bound for the current log time.
     ///
-    /// The recorded time is always raised above the last reported one, so that the activity gets
-    /// reported. This matters after a time without a leader: the estimate in `latest` ran ahead of
-    /// log time then, so a later `latest` can be smaller.
+    /// The recorded time is always raised above the last reported one, because otherwise the
+    /// activity would not be reported. `latest` alone can be too low for that: without a leader,
+    /// log time stands still while the estimate advances, so the estimate drops when a leader is
+    /// back.
     pub fn note_activity(&mut self, latest: LogTime) {
         let latest = latest.0.min(LATEST_ACTIVITY);
         let unsent = match self.is_fallback() {
@@ -131,7 +138,7 @@ impl LocalEntry {
         *to += 1;
     }
 
-    /// Returns a description of the stick from which another table can adopt its connections: the
+    /// Describes the stick, so that another table can take over its connections. That is either the
     /// fallback table, or the table of another process.
     pub fn describe(&self, key: &Key) -> UsedEntry {
         UsedEntry {
@@ -149,14 +156,14 @@ impl LocalEntry {
     }
 
     /// Returns whether the connection that received `answer` may move the stick to another group.
-    /// It may not if any other connection has used the stick. That can happen through the replica,
-    /// if the log's answer arrived late.
+    /// It may not if any other connection has used the stick. For example, a second connection may
+    /// have found the stick in the replica before the log's answer reached the first.
     pub fn is_movable_by(&self, answer: Assignment) -> bool {
         answer.created && self.is_movable && self.connecting == 1 && self.activity == LogTime(0)
     }
 
-    /// Returns whether this node still holds the stick in the log, although the client has no open
-    /// connection here.
+    /// Returns whether the log still counts open connections with the stick on this node, although
+    /// all have closed.
     pub fn is_held_needlessly(&self) -> bool {
         self.open == 0 && self.hold == Hold::Yes
     }

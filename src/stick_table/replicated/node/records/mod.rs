@@ -128,7 +128,7 @@ pub(super) struct PendingLookup {
 pub(super) struct Waiter {
     pub ticket: Ticket,
     pub port: Port,
-    /// The group in which the connection has already reserved a connection slot, if any.
+    /// The group in which the connection has already reserved room under `max_connections`, if any.
     pub slot_in: Option<GroupId>,
     /// The time at which the connection stops waiting, by the clock that excludes pauses of the
     /// process.
@@ -140,7 +140,7 @@ pub(super) struct Waiter {
 pub(super) enum LookupKind {
     /// Looks up the stick with exactly this key.
     Key = 0,
-    /// Looks up the newest stick of the key's IP address.
+    /// Looks up the newest stick of the key's IP address, as described for `ClientKey::LatestOf`.
     Latest = 1,
 }
 
@@ -197,10 +197,11 @@ pub(super) struct Shard {
     /// The keys whose sticks in the replica are superseded: while there was no leader, the fallback
     /// table took over these keys.
     pub replaced: HashSet<Key>,
-    /// The keys in `replaced` that an operator removed while there was no leader.
+    /// The keys whose sticks an operator removed while there was no leader. They are all in
+    /// `replaced` too.
     pub removed: HashSet<Key>,
     next_serial: u64,
-    /// The log index at which this node last moved or gave up a stick of this shard.
+    /// The log index of this node's last `Op::Move` or `Op::GiveUp` for a stick of this shard.
     changed_at: Index,
     /// The log index at which this node last claimed a stick of this shard, that is, added a client
     /// that it had served without a leader.
@@ -228,14 +229,14 @@ impl Shard {
         }
     }
 
-    /// Records that the log has applied a move or give-up of a stick by this node at `index`.
+    /// Records that the log has applied this node's `Op::Move` or `Op::GiveUp` at `index`.
     pub fn note_changed(&mut self, index: Index) {
         self.changed_at = self.changed_at.max(index);
     }
 
-    /// Returns whether a replica that is applied up to `applied` includes all of this node's moves
-    /// and give-ups in this shard. The replica can lag behind the log's answer, and by then the
-    /// key's record may be gone.
+    /// Returns whether a replica at log index `applied` includes every `Op::Move` and `Op::GiveUp`
+    /// that this node has made in this shard. The log's answer can arrive before the replica
+    /// changes. This is tracked per shard, because the key's own record may be gone by then.
     pub fn has_own_changes(&self, applied: Index) -> bool {
         applied >= self.changed_at
     }
@@ -351,8 +352,8 @@ impl Shard {
         }))
     }
 
-    /// Counts one more connecting connection on the stick of the record in `slot`, and returns the
-    /// assignment for that connection.
+    /// Assigns the stick of the record in `slot` to a new connection, and returns the assignment.
+    /// The connection is counted as still connecting.
     pub fn answer(&mut self, slot: u32, created: bool) -> Option<Assignment> {
         let entry = self.entry_mut(slot)?;
         entry.connecting += 1;
@@ -411,9 +412,11 @@ impl Shard {
         self.slots.len() - self.free.len()
     }
 
-    /// Makes the record in `slot` use the log's stick `new`. If the record has a stick from a time
-    /// without a leader with the same group, its connections carry over to `new`. Any other stick
-    /// with a different version is replaced.
+    /// Makes the record in `slot` use the log's stick `new`.
+    ///
+    /// If the record's current stick belongs to the fallback table and has the same group, its
+    /// connections carry over to `new`. Any other stick is replaced, unless it has the same version
+    /// as `new`.
     pub fn use_entry(&mut self, slot: u32, new: LogEntry) {
         let Some(record) = self.record_mut(slot) else {
             return;

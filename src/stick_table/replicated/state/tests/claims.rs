@@ -1,5 +1,5 @@
-//! Tests claims (requests to add clients that were served without a leader), operators' orders, and
-//! witnesses.
+//! Tests claims (requests to add clients that were served without a leader), operators' drain and
+//! enable commands, and witnesses.
 
 use tcpffee_raft::ids::LogTime;
 

@@ -246,7 +246,8 @@ impl TestLog {
         replica.get(key.as_ref(), Millis(0))
     }
 
-    /// Returns the expiry time of the key's stick, or `u64::MAX` while a node holds the stick.
+    /// Returns the expiry time of the key's stick, or `u64::MAX` while the stick has reported open
+    /// connections.
     pub fn expires(&self, key: &Key) -> u64 {
         self.look(key).expect("there is an entry").expires.0
     }

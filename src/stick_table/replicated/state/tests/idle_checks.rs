@@ -82,7 +82,8 @@ fn an_entry_with_an_open_connection_on_any_node_stays() {
     log.all_checked();
     assert!(log.given(A, &key(3), 1).created);
     assert!(log.look(&key(1)).is_some() && log.look(&key(2)).is_none());
-    // Neither stick can be evicted now: key 1 is held, and key 3 has no established connection yet.
+    // Neither stick can be evicted now: key 1 has an open connection, and key 3 is still
+    // connecting.
     assert_eq!(log.assign(A, &key(4), 1), Outcome::Full);
     assert_eq!(log.state.entries.counts.refusals, 1);
 }
@@ -207,8 +208,8 @@ fn a_client_stays_if_it_is_connected_or_its_server_is_not_dead() {
     assert_eq!(unreached(&mut log, &key(1)), Outcome::Stale, "C drains it");
     log.set_config(C, &config_of(&[1, 2, 3]));
     assert_eq!(unreached(&mut log, &key(1)), Outcome::Done);
-    // Node C answers the idle check by holding the stick, for a connection that it had not reported
-    // yet.
+    // Node C answers the idle check with an `Op::Hold`, for an open connection that it had not
+    // reported yet.
     log.hold(C, &key(1), version);
     log.all_checked();
     assert_eq!(log.given(A, &key(1), 2).group, StickId(1));

@@ -70,7 +70,8 @@ fn a_member_that_leaves_holds_nothing_and_frees_its_bit() {
     assert_eq!(log.expires(&key(2)), 1000 + EXPIRATION);
     assert_eq!(log.look(&key(3)).unwrap().made_by, Some(A));
     assert!(!log.state.agreed().members.contains_key(&C));
-    // The new member D reuses C's bit, but must not inherit C's holds or its use of new sticks.
+    // The new member D reuses C's bit in `Entry::nodes`, but must not inherit C's open connections
+    // or connection attempts.
     let d = NodeId(20);
     log.membership(&[A, B, d]);
     log.set_config(d, &config_of(&[1, 2, 3]));

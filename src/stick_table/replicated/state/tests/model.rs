@@ -116,8 +116,8 @@ impl Model {
         self.reckon(index);
     }
 
-    /// For each new stick whose creating node no longer uses it, passes the right to move the stick
-    /// to the first remaining user.
+    /// Reassigns the right to move a new stick, if the node with that right no longer uses the
+    /// stick. The first remaining user gets the right.
     fn replace_missing_makers(&mut self) {
         let slots = &self.slots;
         for entry in &mut self.entries {

@@ -1,4 +1,5 @@
-//! Tests how the log stores the labels of groups and the addresses of host names.
+//! Tests how the log stores the numbers and names of groups (their labels), and the addresses of
+//! host names.
 
 use std::net::IpAddr;
 
