@@ -6,8 +6,9 @@ use crate::entry::Entry;
 use crate::ids::{ClusterId, Incarnation, Index, NodeId, StoreId, Term};
 use crate::message::SnapshotMeta;
 
-/// Identifies a store (a node's Raft data directory), and the node and cluster that it belongs to.
-/// The identity is written when the store is created and at each start. The core never writes it.
+/// Identifies a store (a node's Raft data directory), and names the node and the cluster that own
+/// it. This data is written when the store is created, at each start, and when the node joins a
+/// cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Identity {
     /// The id of the node that owns the store.
@@ -22,7 +23,7 @@ pub struct Identity {
 
 impl Identity {
     /// Returns the [`Incarnation`] that identifies the current run of the node. `boot` must be a
-    /// new random number.
+    /// random number that was drawn for this run.
     pub fn incarnation(&self, boot: u64) -> Incarnation {
         Incarnation {
             store: self.store,
@@ -48,8 +49,8 @@ pub struct HardState {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct WriteId(pub u64);
 
-/// A batch of changes that the core needs stored on disk. The parts are written in the order of the
-/// fields.
+/// A batch of changes that the core needs stored on disk. The store writes `hard_state` first, then
+/// `reset`, and then `entries`.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Write {
     /// The sequence number of this write.
@@ -59,8 +60,8 @@ pub struct Write {
     pub reset: Option<Arc<SnapshotMeta>>,
     /// The term, vote and commit index to store. `None` leaves the stored values unchanged.
     pub hard_state: Option<HardState>,
-    /// Consecutive log entries to store. They replace all entries on disk whose index is that of
-    /// the first new entry or higher.
+    /// Consecutive log entries to store. They overwrite the log on disk from the index of the first
+    /// new entry onwards, and any later entries on disk are dropped.
     pub entries: Vec<Entry>,
 }
 

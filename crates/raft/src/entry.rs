@@ -14,8 +14,8 @@ pub struct Entry {
     pub index: Index,
     /// The term of the leader that created the entry.
     pub term: Term,
-    /// The cluster's time when the leader created the entry. It is never earlier than the time of
-    /// the previous entry.
+    /// The time on the cluster's shared clock when the leader created the entry. It is never
+    /// earlier than the time of the previous entry.
     pub time: LogTime,
     /// The content of the entry, such as a command or a new membership.
     pub payload: Payload,
@@ -30,8 +30,8 @@ impl Entry {
         }
     }
 
-    /// Returns the entry's size in memory, which all byte limits are based on. The entry takes
-    /// about the same space on disk, and less on the wire.
+    /// Returns the entry's approximate size in memory, which the byte limits for entries are based
+    /// on. The entry takes about the same space on disk, and less on the wire.
     pub fn size_bytes(&self) -> usize {
         size_of::<Entry>()
             + match &self.payload {
@@ -48,7 +48,8 @@ pub enum Payload {
     /// The no-op entry that a new leader appends at the start of its term. Committing this entry
     /// also commits the entries of earlier terms.
     Empty,
-    /// An entry without data, whose only purpose is to advance the cluster's time ([`LogTime`]).
+    /// An entry without data, whose only purpose is to advance the cluster's shared clock
+    /// ([`LogTime`]).
     Time,
     /// The complete new membership. It takes effect on a node as soon as the entry is in that
     /// node's log, even before it is committed.
@@ -66,10 +67,11 @@ pub struct Command {
     /// The command's number among the commands of its client, starting at 1. A resent command keeps
     /// its number.
     pub sequence: u64,
-    /// The client has received the results of all its commands with a lower sequence number than
-    /// this, and will never resend those commands.
+    /// The lowest sequence number for which the client still awaits a result. Its earlier commands
+    /// have been answered or have timed out, and are never resent.
     pub answered_below: u64,
-    /// The newest log time that the client had seen when it first sent the command.
+    /// The newest log time (the cluster's shared clock) that the client had seen when it first sent
+    /// the command.
     pub issued: LogTime,
     /// The version of the format of `body`.
     pub version: u16,
@@ -78,8 +80,8 @@ pub struct Command {
 }
 
 impl Command {
-    /// The number of bytes that size limits allow for a command on the wire, in addition to its
-    /// body.
+    /// An upper bound for the bytes that a command takes on the wire in addition to its body. It is
+    /// used to limit the size of messages.
     pub const HEADER_BYTES: usize = 48;
 }
 

@@ -16,7 +16,7 @@ macro_rules! number {
     };
 }
 
-/// The id of a node: one of the node's MAC addresses, in the lower 48 bits.
+/// The id of a node: the MAC address that is configured for the node, in the lower 48 bits.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct NodeId(pub u64);
 

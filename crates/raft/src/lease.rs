@@ -1,12 +1,14 @@
 //! Leases: how long a node may serve reads from its own copy of the state.
 //!
-//! The leader grants leases (`core/lease.rs` explains how). A lease guarantees that the node has
-//! applied everything that was committed at the time `stamp` of the node's own clock. It also
-//! carries the leader's log time. The node may lack later commits, so it serves reads only for
-//! [`crate::settings::Settings::hit_lease_ms`] after the stamp. It also uses only those entries of
-//! the state that are far from expiry, because no other node can have replaced them meanwhile. To
-//! estimate the current log time, the node assumes that the leader's clock runs 1 % faster than its
-//! own.
+//! The leader grants leases (`core/lease.rs` explains how). A lease starts at its `stamp`, a
+//! reading of the node's own clock. It guarantees that the node has applied everything that was
+//! committed by then. The node may lack later commits, so it serves reads only for
+//! [`crate::settings::Settings::hit_lease_ms`] after the stamp.
+//!
+//! Even then, the node serves only records that are far from expiry. A record close to expiry may
+//! already have expired on the leader, and been replaced. Expiry is measured in log time, the
+//! cluster's shared clock. The node estimates the current log time from the value in the lease,
+//! assuming that the leader's clock runs 1 % faster than its own.
 //!
 //! Every check of the lease uses the current time, so a process that was paused finds its lease
 //! expired.
@@ -23,7 +25,8 @@ use crate::message::LeaseGrant;
 struct Lease {
     /// The start of the lease, by this node's clock.
     stamp: NodeTime,
-    /// The log time at which the leader granted the lease. The grant happened after `stamp`.
+    /// The time on the cluster's shared clock when the leader granted the lease. The grant happened
+    /// after `stamp`.
     time: LogTime,
     /// The last moment at which the lease is valid. A value before `stamp` means that there is no
     /// lease.
@@ -36,15 +39,16 @@ const NO_LEASE: Lease = Lease {
     until: NodeTime(0),
 };
 
-/// Gives read access to this node's current lease. It is cheap to clone and to use from many
-/// threads. The lease is behind a sequence lock, so a reader waits only for the few instructions of
-/// a write.
+/// Lets any thread check this node's lease: the leader's permission to serve reads from the local
+/// state. It is cheap to clone and to use. A sequence lock guards the lease, so a reader waits at
+/// most for the few instructions of a write.
 #[derive(Clone, Debug)]
 pub struct LeaseReader {
     lease: Arc<AtomicCell<Lease>>,
 }
 
-/// Publishes this node's current lease to all [`LeaseReader`]s. The driver owns the writer.
+/// Publishes this node's lease (its permission to serve reads from the local state) to all
+/// [`LeaseReader`]s.
 #[derive(Debug)]
 pub struct LeaseWriter {
     lease: Arc<AtomicCell<Lease>>,
@@ -77,7 +81,8 @@ impl LeaseWriter {
         });
     }
 
-    /// Revokes the current lease before it expires.
+    /// Revokes the current lease at once, so that this node stops serving reads from its local
+    /// state.
     pub fn end(&self) {
         self.lease.store(NO_LEASE);
     }
@@ -85,8 +90,8 @@ impl LeaseWriter {
 
 impl LeaseReader {
     /// Returns whether the node may serve a read at `now` from its own copy of a record that
-    /// expires at `entry_expires`. This requires a valid lease, and the record must have at least
-    /// half of its lifetime `expiration_ms` left.
+    /// expires at `entry_expires`. The node must have a valid lease, and at least half of the
+    /// record's lifetime (`expiration_ms`) must be left.
     pub fn may_hit(&self, now: NodeTime, entry_expires: LogTime, expiration_ms: u64) -> bool {
         let lease = self.lease.load();
         if now > lease.until || now < lease.stamp {
@@ -102,9 +107,10 @@ impl LeaseReader {
         self.may_hit(boot_time(), entry_expires, expiration_ms)
     }
 
-    /// Returns an upper bound of the cluster's log time at `now`. The bound holds even after the
-    /// lease has expired. Returns [`u64::MAX`] if no lease was granted yet, or if the lease was
-    /// revoked.
+    /// Returns an upper bound for the log time (the cluster's shared clock) at `now`, extrapolated
+    /// from the last lease. The bound holds even after that lease has expired. Returns [`u64::MAX`]
+    /// if no lease was granted yet, if the lease was revoked, or if `now` is before the lease's
+    /// start.
     pub fn latest_time(&self, now: NodeTime) -> LogTime {
         let lease = self.lease.load();
         if lease == NO_LEASE || now < lease.stamp {
@@ -181,7 +187,8 @@ mod tests {
     #[test]
     fn an_entry_needs_half_of_its_expiration_left() {
         let (_writer, reader) = granted();
-        // 1000 ms after the stamp, the log time is at most 1510.
+        // The lease started at 10,000 with log time 500. Allowing for 1 % of clock drift, the log
+        // time 1000 ms later is at most 1510.
         let now = NodeTime(11_000);
         assert!(reader.may_hit(now, LogTime(1510 + 5000), 10_000));
         assert!(!reader.may_hit(now, LogTime(1510 + 4999), 10_000));

@@ -43,7 +43,7 @@
 //! | Committed entries are never replaced | assertions in `core/persistence.rs` and `core/replication.rs`: the node halts instead | simulation; scenario `a_follower_halts_if_...` |
 //! | All nodes apply the same entries in the same order | `core/commit.rs` releases committed entries that are on disk, in order | simulation, with a digest at each index; linearizability test |
 //! | Acknowledged entries are on disk | acknowledgements wait for [`core::Core::persisted`]; the store syncs before it reports | simulation with disks that lose unsynced data; a disk that ignores syncs is detected |
-//! | A node whose disk hangs neither leads nor starts elections | `core/persistence.rs`, `core/leader.rs`, `core/election.rs` | simulation; scenarios `slow_disks` |
+//! | A node whose disk hangs starts no election, and leads only if it is the only voter | `core/persistence.rs`, `core/leader.rs`, `core/election.rs` | simulation; scenarios `slow_disks` |
 //! | Votes and acknowledgements from a wiped or restored disk are not counted | the log records each member's incarnation (`core/incarnation.rs`) | simulation with wiped and restored disks; scenarios `incarnations` |
 //! | A snapshot is the exact state at one index, and installing it never loses committed entries | `core/snapshot.rs`; the applier takes it between two batches | simulation; scenarios `snapshots`; driver tests |
 //! | Log time never decreases, and is the same in every log | `core/lease.rs`, `core/leader.rs` | simulation; scenarios `leases` |
@@ -68,10 +68,10 @@
 //! Byzantine (malicious) nodes are not tolerated. Clocks may drift by up to three per cent.
 //!
 //! The log records each start of a member (its incarnation). If a node's disk is restored from a
-//! backup, every voter that has recorded a start later than the backup detects this. The restore is
-//! not detected if a majority of the voters listed in the backup lacks that record, for example if
-//! the node was the only voter at the time. A backup that was taken after the last recorded start
-//! looks like an ordinary restart.
+//! backup, any voter whose log records a later start of that node detects the restore. The restore
+//! goes undetected if most of the voters listed in the backup lack that record, for example if the
+//! node was the only voter at the time. A backup that was taken after the last recorded start looks
+//! like an ordinary restart.
 
 #[macro_use]
 pub mod mutation; // deliberately injected bugs, for tests

@@ -26,8 +26,9 @@ pub trait StateMachine: Send + 'static {
     /// Fails if the bytes are not a valid state. The node then stops.
     fn restore(&mut self, state: &mut dyn Read) -> io::Result<()>;
 
-    /// Returns whether the mere passing of time can change the state. While this returns `false`
-    /// and all members respond, log time does not advance, and an idle leader appends no entries.
+    /// Returns whether the mere passing of time can change the state, for example by expiring
+    /// records. While this returns `false`, an idle leader may stop the cluster's shared clock
+    /// ([`LogTime`]), and so avoids appending entries that only advance that clock.
     fn needs_time(&self) -> bool {
         true
     }
@@ -35,7 +36,7 @@ pub trait StateMachine: Send + 'static {
     /// Called when this node has become leader and has applied all entries of earlier terms.
     fn became_leader(&mut self, _term: Term) {}
 
-    /// Called when this node has stopped being the leader.
+    /// Called when this node has stopped being the leader, if `became_leader` was called before.
     fn ceased_to_lead(&mut self) {}
 }
 
@@ -44,9 +45,9 @@ pub trait StateMachine: Send + 'static {
 pub struct Applied<'a> {
     /// The entry's index in the log.
     pub index: Index,
-    /// The cluster's time when the leader created the entry.
+    /// The time on the cluster's shared clock when the leader created the entry.
     pub time: LogTime,
-    /// The content of the entry: a command, a time step or a new membership.
+    /// The content of the entry: a command, a new membership, or only an advance of the clock.
     pub event: Event<'a>,
 }
 
@@ -60,7 +61,8 @@ pub enum Event<'a> {
         /// The encoded command.
         body: &'a [u8],
     },
-    /// The entry has no data; it only advances the cluster's time.
+    /// The entry only advances the cluster's shared clock. It has no data, or its command was a
+    /// duplicate or was refused.
     Time,
     /// The cluster's membership has changed to this value.
     Membership(&'a Membership),

@@ -33,8 +33,8 @@ pub struct Member {
     /// The last run of the member's process that a leader has recorded. `None` until the member has
     /// replied to a leader for the first time.
     pub incarnation: Option<RecordedIncarnation>,
-    /// The peers and the command version that the member has reported. `None` until the member has
-    /// replied to a leader for the first time.
+    /// The member's configured peers and the newest command format that it supports. `None` until
+    /// the log has recorded these values.
     pub statement: Option<Statement>,
 }
 
@@ -42,11 +42,13 @@ pub struct Member {
 /// recorded.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct RecordedIncarnation {
-    /// The member's store id, start counter and random boot number.
+    /// Identifies the recorded run: the id of the member's data directory, the number of starts on
+    /// that directory, and a random number.
     pub incarnation: Incarnation,
-    /// The index of the entry that recorded the incarnation. The leader counts this incarnation's
+    /// The index of the log entry that recorded this run of the member. The leader counts the run's
     /// acknowledgements only once they reach this index. Every node that has the acknowledged
-    /// entries therefore has the record too.
+    /// entries therefore also has this record, and can detect a restored older backup of the
+    /// member.
     pub recorded_at: Index,
 }
 
@@ -62,8 +64,8 @@ pub enum Role {
     },
 }
 
-/// The peers that a node has configured, and the command version that it supports. Each node
-/// reports them to the leader, which records them in the log.
+/// The peers that a node has configured, and the newest command format that it supports. Each node
+/// reports these values to the leader, which records them in the log.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Statement {
     /// The ids of the configured peers, including the node itself, in ascending order.
@@ -81,8 +83,8 @@ impl Membership {
             .map(|(id, _)| *id)
     }
 
-    /// Returns each member's id with the newest command version that the member supports. Members
-    /// that have not reported a version yet are left out.
+    /// Returns each member's id with the newest version of the command format that the member
+    /// supports. Members that have not reported a version yet are left out.
     pub fn versions(&self) -> impl Iterator<Item = (NodeId, u16)> + '_ {
         self.members
             .iter()
@@ -118,8 +120,8 @@ impl Membership {
         self.retired.push(store);
     }
 
-    /// Returns the newest command version that all members support. Members that have not reported
-    /// a version yet are ignored. Returns 0 if no member has reported a version.
+    /// Returns the newest version of the command format that all members support. Members that have
+    /// not reported a version yet are ignored. Returns 0 if no member has reported a version.
     pub fn version(&self) -> u16 {
         self.members
             .values()

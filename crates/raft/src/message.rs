@@ -86,31 +86,33 @@ pub enum Message {
         /// The last position in the follower's log at which it may still match the leader's log.
         hint: Position,
     },
-    /// The leader's periodic message, which prevents elections and renews leases.
+    /// The leader's periodic message. It prevents elections, and renews the receiver's lease for
+    /// serving reads locally.
     Heartbeat {
         /// The sequence number of this round of heartbeats within the leader's term.
         round: u64,
         /// The index up to which the receiver may commit. It never exceeds the index up to which
         /// the receiver has acknowledged the leader's log.
         commit: Index,
-        /// The leader's current log time. Clients that propose commands on the receiving node use
-        /// it for [`crate::entry::Command::issued`].
+        /// The leader's current log time (the cluster's shared clock). The receiver timestamps its
+        /// own proposals with it ([`crate::entry::Command::issued`]).
         time: LogTime,
-        /// A lease for the receiver, or `None` if the leader cannot grant one yet.
+        /// A lease that lets the receiver serve reads from its own state, or `None` if the leader
+        /// cannot grant a lease yet.
         lease: Option<LeaseGrant>,
     },
     /// The reply to [`Message::Heartbeat`].
     HeartbeatReply {
         /// The `round` of the heartbeat that is being answered.
         round: u64,
-        /// The follower's current clock reading, which the leader later sends back as the start of
-        /// a lease. It is encoded so that only the same run of the follower's process can decode
-        /// it.
+        /// The follower's current clock reading. The leader later sends it back as the start of the
+        /// follower's lease for local reads. The follower adds a random offset, which differs for
+        /// each run of its process, so that readings from an earlier run cannot pass as current.
         stamp: NodeTime,
         /// The index of the last entry that the follower has applied.
         applied: Index,
-        /// The follower's configured peers and command version. `None` if the log already records
-        /// the same values.
+        /// The follower's configured peers, and the newest command format that it supports. `None`
+        /// if the log already records the same values.
         statement: Option<Statement>,
     },
     /// Makes the receiver start an election immediately. The leader sends this to transfer its
@@ -125,9 +127,9 @@ pub enum Message {
         /// The bytes of the chunk.
         data: Bytes,
     },
-    /// The reply to [`Message::SnapshotChunk`], which makes the leader continue at `offset`. If
-    /// `offset` is the end of the snapshot, the reply only confirms that all bytes have arrived.
-    /// The follower sends [`Message::Appended`] once it has installed the snapshot.
+    /// A follower's reply to [`Message::SnapshotChunk`], which makes the leader continue at
+    /// `offset`. Once the follower has installed the whole snapshot, it replies with
+    /// [`Message::Appended`] instead.
     SnapshotProgress {
         /// Identifies the snapshot by the position of its last entry.
         snapshot: Position,
@@ -143,9 +145,9 @@ pub enum Message {
 pub enum Exclusion {
     /// The node was removed from the cluster, or has never been a member.
     NotAMember,
-    /// The store (data directory) of this incarnation may have lost votes or acknowledged entries.
-    /// Either the store was restored from a backup, or the node has used a different store in the
-    /// meantime.
+    /// The given run of the node uses a store (data directory) that may lack votes or acknowledged
+    /// entries. Either the store was restored from a backup, or the node has used a different store
+    /// in the meantime.
     StoreRetired(Incarnation),
 }
 
@@ -156,7 +158,7 @@ pub struct LeaseGrant {
     /// The start of the lease, by the lease holder's own clock. The leader takes the value from one
     /// of the holder's heartbeat replies.
     pub stamp: NodeTime,
-    /// The log time when the lease was granted.
+    /// The time on the cluster's shared clock when the lease was granted.
     pub time: LogTime,
     /// The commit index when the lease was granted. The holder may use the lease only after it has
     /// applied the log up to this index.
@@ -168,7 +170,7 @@ pub struct LeaseGrant {
 pub struct SnapshotMeta {
     /// The index and term of the last entry that the snapshot includes.
     pub last: Position,
-    /// The log time of the last entry that the snapshot includes.
+    /// The timestamp of the last entry that the snapshot includes, by the cluster's shared clock.
     pub time: LogTime,
     /// The cluster's membership as of the last entry that the snapshot includes.
     pub membership: Arc<Membership>,

@@ -1,13 +1,13 @@
 //! The timeouts and limits of the Raft core.
 
-/// The default of [`Settings::hit_lease_ms`]. Users cannot configure the length of a lease, because
-/// it must be the same on all nodes: a leader relies on it when it waits for the leases of
-/// unreachable nodes to expire.
+/// The default of [`Settings::hit_lease_ms`], the length of a lease for local reads. Users cannot
+/// configure it, because it must be the same on all nodes. The leader uses its own value when it
+/// waits for the leases of unreachable nodes to expire.
 const HIT_LEASE_MS: u64 = 1500;
 
-/// The longest allowed interval between heartbeats. Renewing a lease takes up to four heartbeats
-/// and three round trips, so with a longer interval leases would sometimes expire before they are
-/// renewed.
+/// The longest allowed interval between heartbeats. Heartbeats renew the leases for local reads,
+/// and a renewal takes up to four heartbeats and three round trips. With a longer interval, leases
+/// would sometimes expire before they are renewed.
 pub const MAX_HEARTBEAT_MS: u64 = HIT_LEASE_MS / 10;
 
 /// The timeouts and limits of a Raft core. All times are in milliseconds.
@@ -21,13 +21,13 @@ pub struct Settings {
     /// The upper bound of the random election timeout.
     pub election_max_ms: u64,
     /// The disk is considered hung if it has pending writes and finishes none for this long. A node
-    /// with a hung disk steps down as leader, and starts no election.
+    /// with a hung disk starts no election, and gives up leadership if there is another voter.
     pub disk_timeout_ms: u64,
     /// How long a lease lets a node serve reads from its own copy of the state, measured from
     /// [`LeaseGrant::stamp`](crate::message::LeaseGrant::stamp).
     pub hit_lease_ms: u64,
-    /// An idle leader appends an entry without data at this interval, so that log time advances on
-    /// all nodes.
+    /// The interval at which an idle leader appends an entry without data, to advance the cluster's
+    /// shared clock on all nodes. No such entries are appended while nothing depends on that clock.
     pub time_entry_ms: u64,
     /// How long the leader delays announcing a new commit index, in the hope of sending it together
     /// with new entries. If nothing else is proposed, followers apply entries this much later.
@@ -39,17 +39,17 @@ pub struct Settings {
     pub max_inflight_messages: usize,
     /// The leader stops sending entries to a follower while this many bytes are unacknowledged.
     pub max_inflight_bytes: usize,
-    /// The maximum total size of uncommitted commands. The leader rejects proposals that would
-    /// exceed it.
+    /// The maximum total size of uncommitted commands. The leader rejects a proposal that would
+    /// exceed it, unless no other command is uncommitted.
     pub max_uncommitted_bytes: usize,
     /// The maximum size of one command's body.
     pub max_command_bytes: usize,
-    /// The maximum size of the log in memory. At this size, the leader rejects proposals until a
-    /// snapshot has compacted the log.
+    /// The size limit for the log in memory. At this size, the leader rejects proposals until a
+    /// snapshot has compacted the log. A follower accepts entries up to twice this size.
     pub max_log_bytes: usize,
-    /// How many bytes of entries compaction keeps in the log, so that a slightly lagging follower
-    /// needs no snapshot. If an eighth of the snapshot's size is more, up to that much is kept,
-    /// because a large snapshot is costly to send.
+    /// The minimum number of bytes of entries that compaction keeps in the log, so that a slightly
+    /// lagging follower needs no snapshot. A large snapshot is costly to send, so the amount grows
+    /// to an eighth of the snapshot's size, up to an eighth of `max_log_bytes`.
     pub tail_bytes: usize,
     /// The size of the chunks in which a snapshot is sent to a follower.
     pub snapshot_chunk_bytes: usize,

@@ -23,9 +23,9 @@ impl Core {
         }
     }
 
-    /// Returns the index up to which the voter `id` has stored this leader's log. Returns 0 until
-    /// the log records the voter's current incarnation (the run of its process) and the voter has
-    /// stored that record. The module `incarnation` explains why.
+    /// Returns the index up to which the voter `id` has stored this leader's log. After each start
+    /// of the voter, returns 0 until the voter has stored the log entry that records this start.
+    /// The module `incarnation` explains why.
     fn stored_index_of(&self, id: NodeId) -> Index {
         let member = self.membership().members.get(&id);
         let Some(recorded) = member.and_then(|member| member.incarnation) else {
@@ -73,7 +73,7 @@ impl Core {
     }
 
     /// Returns whether a majority of the voters has replied to this leader within the last `ms`
-    /// milliseconds. The leader itself always counts.
+    /// milliseconds. The leader counts as having replied, if it is a voter.
     pub(super) fn majority_heard_within(&self, ms: u64) -> bool {
         self.majority_of(|core, id| {
             id == core.id
@@ -108,8 +108,8 @@ impl Core {
         if let RoleState::Leader(leader) = &mut self.state {
             leader.uncommitted_bytes = leader.uncommitted_bytes.saturating_sub(bytes);
             // Delay announcing the new commit index, so that it can be sent with the next entries.
-            // This adds no latency, because the proposing client does not wait for the followers to
-            // apply.
+            // Proposals are not slowed down, because the leader returns their results without
+            // waiting for the followers to apply them.
             let due = self.now.plus(self.settings.commit_notice_ms);
             leader.commit_notice_due.get_or_insert(due);
         }

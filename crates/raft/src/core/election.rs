@@ -11,9 +11,9 @@ use super::incarnation::IncarnationStatus;
 use super::leader::LeaderState;
 use super::{Core, CoreEvent, RoleState};
 
-/// A message is dropped if its term exceeds this node's term by more than this. No real cluster
-/// holds so many elections while a node is offline, and one forged message must not exhaust the
-/// range of terms.
+/// The maximum amount by which a message's term may exceed this node's term. Other messages are
+/// dropped, so that one forged message cannot exhaust the range of terms. No real cluster holds so
+/// many elections while a node is offline.
 const MAX_TERM_STEP: u64 = 1 << 32;
 
 impl Core {
@@ -22,7 +22,9 @@ impl Core {
         self.election_due = self.now.plus(self.random.between(min, max));
     }
 
-    /// Starts a pre-vote, because no leader has contacted this node within the election timeout.
+    /// Handles an expired election timer by starting a pre-vote. No pre-vote starts while the disk
+    /// hangs, while the node's vote for itself is still being written, or if the node has no
+    /// cluster.
     pub(super) fn on_election_timeout(&mut self) {
         self.reset_election_timer();
         if self.disk_hangs() {
@@ -43,8 +45,9 @@ impl Core {
             return;
         }
         if !self.can_campaign() {
-            // This node cannot campaign, but sends pre-vote requests anyway. If it was removed or
-            // its store was retired, it finds that out from the leader's reply.
+            // This node may not campaign, but sends pre-vote requests anyway. If the cluster has
+            // removed the node or banned its data directory, the node finds that out from the
+            // replies.
             self.abandon_election();
             self.request_pre_votes();
             return;
@@ -53,9 +56,9 @@ impl Core {
             votes: BTreeMap::from([(self.id, true)]),
         };
         self.report_role();
-        // Repeat the pre-vote after one or two heartbeat intervals. A voter whose last contact with
-        // the leader was slightly later ignores the first request, and waiting a whole election
-        // timeout would delay all clients.
+        // Repeat the pre-vote after one or two heartbeat intervals. A voter ignores the first
+        // request if its own contact with the old leader is still too recent. Waiting a whole
+        // election timeout to retry would delay all clients.
         let retry_ms = self.settings.heartbeat_ms;
         self.election_due = self.now.plus(self.random.between(retry_ms, 2 * retry_ms));
         if mutated!(CampaignsWithoutPreVote) {
@@ -265,8 +268,9 @@ impl Core {
     }
 
     pub(super) fn on_vote(&mut self, from: NodeId, incarnation: Incarnation, last: Position) {
-        // Do not vote without a log, because the disk may have been wiped after an earlier vote in
-        // this term. Also ignore a candidate that runs on an outdated store.
+        // Do not vote without a log: this node's disk may have been wiped after it had already
+        // voted in this term. Also ignore a candidate whose data directory is a restored backup or
+        // is banned.
         if self.membership().members.is_empty() || self.reject_stale_incarnation(from, incarnation)
         {
             return;

@@ -7,10 +7,10 @@
 //! message is compared with this record:
 //!
 //! - **The recorded incarnation:** its votes and acknowledgements are counted.
-//! - **A later start of the same store** is a restart. The leader records the new incarnation, and
-//!   counts its acknowledgements once they include that record. Every node that has the
-//!   acknowledged entries therefore also has the record, and can detect an older backup of the
-//!   store.
+//! - **A later start of the same store** is a restart. The leader records the new incarnation in a
+//!   log entry, and counts the member's acknowledgements once they include that entry. Every node
+//!   that has the acknowledged entries therefore also has the record, and can detect an older
+//!   backup of the store.
 //! - **A different incarnation of the same store, without a higher start counter,** is a restored
 //!   backup. The node receives a message that makes it start again with an empty store.
 //! - **A different store** is a wiped disk. The leader makes the member a learner, records the new
@@ -20,8 +20,8 @@
 //! A restored backup is not detected in three cases:
 //!
 //! - The backup was taken during or after the recorded incarnation.
-//! - The backup was started so often without contact to the cluster that its start counter exceeds
-//!   the recorded counter.
+//! - A node was started on the backup so often, without contact with the cluster, that its start
+//!   counter exceeds the recorded counter.
 //! - Restored nodes form a majority together with voters that do not have the record yet.
 
 use crate::ids::{Incarnation, NodeId};
@@ -36,15 +36,16 @@ use super::{Core, CoreEvent, RoleState};
 pub(super) enum IncarnationStatus {
     /// The node is not in the current membership.
     NotAMember,
-    /// The node is a member, but the log records no incarnation for it yet.
+    /// The node is a member, but the log has not recorded any run of its process yet.
     Unrecorded,
-    /// The node's incarnation is exactly the one that the log records.
+    /// The node's current run (its incarnation) is exactly the run that the log records.
     Recorded,
-    /// The node has restarted: it has the recorded store, and a higher start counter.
+    /// The node has restarted: it uses the recorded store (data directory), with a higher start
+    /// counter.
     Restarted,
-    /// The node has the recorded store, but a different incarnation whose start counter is not
-    /// higher. Either the store was restored from a backup, or the message is from an earlier run
-    /// and was delayed.
+    /// The node uses the recorded store (data directory), but its run is neither the recorded run
+    /// nor a later one. Either the store was restored from a backup, or a message from an earlier
+    /// run was delayed.
     Stale,
     /// The node runs on a store (data directory) that the cluster has banned, because the node has
     /// used a newer store since.
@@ -82,8 +83,8 @@ impl Core {
         }
     }
 
-    /// Returns whether the replies that this leader gets from member `id` come from the incarnation
-    /// (the run of its process) that the log records.
+    /// Returns whether member `id` replies to this leader from the run of its process (the
+    /// incarnation) that the log records.
     pub(super) fn replies_as_recorded(&self, id: NodeId) -> bool {
         self.progress(id)
             .and_then(|progress| progress.incarnation)
@@ -95,9 +96,9 @@ impl Core {
         self.memberships.len() == 1 && self.memberships[0].0 <= self.commit
     }
 
-    /// Returns `true` if the sender runs on a restored backup or a retired store, which may have
-    /// lost votes or entries. In that case, also sends it [`Message::Excluded`], provided that the
-    /// current membership is committed.
+    /// Returns `true` if the sender's store (data directory) is a restored backup or is banned, and
+    /// so may lack votes or entries. In that case, also sends [`Message::Excluded`] to the sender,
+    /// provided that the current membership is committed.
     pub(super) fn reject_stale_incarnation(
         &mut self,
         from: NodeId,
@@ -166,8 +167,9 @@ impl Core {
         true
     }
 
-    /// Appends a membership entry with the incarnations, peer lists and command versions that
-    /// members have newly reported. Does nothing if the log already records them.
+    /// Appends a membership entry that records what members have newly reported: their restarts,
+    /// configured peers and supported command formats. Does nothing if the log already records
+    /// these values.
     pub(super) fn record_members(&mut self) {
         let recorded_at = self.log.last().index.next();
         let RoleState::Leader(leader) = &mut self.state else {

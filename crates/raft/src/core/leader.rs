@@ -27,10 +27,10 @@ pub(super) struct LeaderState {
     pub(super) open_rounds: VecDeque<(u64, NodeTime)>,
     pub(super) heartbeat_due: NodeTime,
     /// The send time and the commit index of each recent heartbeat, oldest first. The history
-    /// reaches back for the length of one lease.
+    /// covers the length of one lease for local reads.
     pub(super) commit_history: VecDeque<(NodeTime, Index)>,
-    /// The deadline for announcing a new commit index to the followers. Entries that are sent
-    /// earlier carry the commit index with them.
+    /// The deadline for announcing a new commit index to the followers. If new entries are sent
+    /// before then, their message carries the commit index, and no separate message is needed.
     pub(super) commit_notice_due: Option<NodeTime>,
     /// The leader's current log time (the cluster's shared clock). `None` until the leader has
     /// applied all entries of earlier terms.
@@ -42,11 +42,11 @@ pub(super) struct LeaderState {
     /// The last index of the log when the last heartbeat was sent. A member that has stored this
     /// index is considered caught up.
     pub(super) caught_up_index: Index,
-    /// The incarnations of members that have started or restarted, waiting to be recorded in the
-    /// log.
+    /// The new runs of members that have started or restarted. The leader has yet to record these
+    /// runs in the log.
     pub(super) new_incarnations: BTreeMap<NodeId, Incarnation>,
-    /// The peer lists and command versions that members have newly reported, waiting to be recorded
-    /// in the log.
+    /// The configured peers and supported command formats that members have newly reported. The
+    /// leader has yet to record them in the log.
     pub(super) new_statements: BTreeMap<NodeId, Statement>,
     /// The members that have replied from a different store (data directory) than the log records.
     /// The leader will readmit them as learners.
@@ -89,8 +89,8 @@ impl LeaderState {
     }
 
     /// Extends the leader's timeouts by `ms`, the time for which the process was paused.
-    /// `elected_at` and the send times of heartbeats stay unchanged, because leases keep expiring
-    /// during a pause.
+    /// `elected_at` and the send times of heartbeats stay unchanged. They determine when leases for
+    /// local reads end, and a pause does not extend a lease.
     pub(super) fn exclude_pause(&mut self, ms: u64) {
         self.grace_until = self.grace_until.plus(ms);
         if let Some(transfer) = &mut self.transfer {
@@ -171,7 +171,7 @@ impl Core {
         Ok(self.append(Payload::Command(command)))
     }
 
-    /// Appends an entry with the current term and log time, and returns its position. Panics if
+    /// Appends an entry with the current term and timestamp, and returns its position. Panics if
     /// this node is not the leader.
     pub(super) fn append(&mut self, payload: Payload) -> Position {
         let last_time = self.log.last_time();
@@ -196,8 +196,9 @@ impl Core {
         position
     }
 
-    /// Does the leader's periodic work: advances log time, steps down if no majority replies or the
-    /// disk hangs, and sends heartbeats when they are due.
+    /// Does the leader's periodic work. It advances the cluster's shared clock, and steps down if
+    /// no majority replies or the disk hangs. At each heartbeat interval, it also makes automatic
+    /// membership changes, resends lost messages, and sends heartbeats.
     pub(super) fn tick_leader(&mut self, elapsed_ms: u64) {
         self.advance_log_time(elapsed_ms);
         let now = self.now;
@@ -296,8 +297,8 @@ impl Core {
         }
     }
 
-    /// Steps down, and makes another voter start an election immediately. Among the voters that
-    /// have replied recently, the voter with the longest log is chosen.
+    /// Steps down, and makes another voter start an election immediately. Prefers voters that have
+    /// replied recently, and among them the voter with the longest log.
     pub(super) fn resign(&mut self) {
         let rank = |id| {
             let progress = self.progress(id)?;

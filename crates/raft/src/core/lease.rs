@@ -1,5 +1,5 @@
 //! Heartbeats, and the features that depend on them: leases, waiting for old leases to end
-//! ([`Core::fence`]), and log time.
+//! ([`Core::fence`]), and log time (the cluster's shared clock).
 //!
 //! A node may serve reads from its own copy of the state while it has a lease. The leader grants a
 //! lease in three steps:
@@ -11,8 +11,8 @@
 //! 3. Only then does the leader send the stamp back, with the log time and the commit index. The
 //!    lease starts at the time of the stamp.
 //!
-//! As a result, all leases from earlier leaders have ended at the latest one lease length after a
-//! new leader's election.
+//! As a result, all leases from earlier leaders end within one lease length of a new leader's
+//! election.
 
 use crate::ids::{Index, LogTime, NodeId, NodeTime};
 use crate::membership::Statement;
@@ -21,13 +21,14 @@ use crate::message::{LeaseGrant, Message};
 use super::progress::Stamp;
 use super::{Core, CoreEvent, RoleState};
 
-/// The most that log time advances in one tick. This keeps log time from jumping after the leader's
-/// process was paused.
+/// The most that log time (the cluster's shared clock) advances in one tick. This keeps that clock
+/// from jumping after the leader's process was paused.
 const MAX_TIME_STEP_MS: u64 = 200;
 
 /// Methods that send and handle heartbeats.
 impl Core {
-    /// Sends a heartbeat to every other member, with a lease if the member can be granted one.
+    /// Sends a heartbeat to every other member. If possible, the heartbeat also grants the member a
+    /// lease for local reads.
     pub(super) fn send_heartbeats(&mut self) {
         let (now, commit, last) = (self.now, self.commit, self.log.last().index);
         let time = self.log_time();
@@ -149,10 +150,10 @@ impl Core {
         self.confirm_rounds();
     }
 
-    /// Finds the newest heartbeat round that a majority has replied to. Confirms the followers'
-    /// clock readings (stamps) that arrived before that round was sent, so that the next heartbeats
-    /// can grant leases from them. Also renews the leader's own lease, which starts when that round
-    /// was sent.
+    /// Renews the leases for local reads, based on the newest heartbeat round that a majority has
+    /// replied to. The leader's own lease starts when that round was sent. Followers' clock
+    /// readings (stamps) that arrived before that time are marked as confirmed, so that the next
+    /// heartbeats can grant leases that start at those readings.
     fn confirm_rounds(&mut self) {
         let confirmed = self.majority_of(|core, id| match (&core.state, core.progress(id)) {
             (RoleState::Leader(leader), _) if id == core.id => leader.round,
@@ -192,23 +193,24 @@ impl Core {
     }
 }
 
-/// Methods that grant, accept and wait for leases.
+/// Methods that grant and accept leases for local reads, and wait for old leases to end.
 impl Core {
-    /// Returns whether this node is a leader that has applied an entry of its own term. Only then
-    /// are its commit index and log time current enough to be put into a lease.
+    /// Returns whether this node may grant leases for local reads: it must be a leader that has
+    /// applied an entry of its own term. Before that, its commit index and its reading of the
+    /// cluster's shared clock may be out of date.
     fn can_grant_leases(&self) -> bool {
         matches!(&self.state, RoleState::Leader(leader) if leader.time.is_some())
     }
 
-    /// Returns the longest time that another node's lease can last, measured by this node's clock.
-    /// This allows for clock rates that differ by up to three per cent.
+    /// Returns the longest time that another node's lease for local reads can last, measured by
+    /// this node's clock. This allows for clock rates that differ by up to three per cent.
     pub(super) fn max_lease_ms(&self) -> u64 {
         self.settings.hit_lease_ms + self.settings.hit_lease_ms / 32 + 1
     }
 
-    /// Returns the clock reading for a heartbeat reply, offset by the random number of this run of
-    /// the process. The clock repeats its values after a reboot, so without the offset a stamp from
-    /// before the reboot could look current.
+    /// Returns this node's clock reading (a stamp) for a heartbeat reply, plus a random offset that
+    /// differs for each run of the process. The clock restarts at each reboot, so without the
+    /// offset a stamp from before a reboot could look current.
     fn new_stamp(&self) -> NodeTime {
         if mutated!(LeaseOfEarlierBoot) {
             return self.now;
@@ -216,8 +218,9 @@ impl Core {
         NodeTime(self.now.0.wrapping_add(self.incarnation.boot))
     }
 
-    /// Converts a value from `new_stamp` back to this node's clock. A stamp from an earlier run of
-    /// the process yields an implausible time, which `accept_lease` rejects.
+    /// Removes the random offset that `new_stamp` has added to a clock reading. A reading from an
+    /// earlier run of the process had a different offset, and so yields an implausible time, which
+    /// `accept_lease` rejects.
     fn decode_stamp(&self, stamp: NodeTime) -> NodeTime {
         if mutated!(LeaseOfEarlierBoot) {
             return stamp;
@@ -225,17 +228,19 @@ impl Core {
         NodeTime(stamp.0.wrapping_sub(self.incarnation.boot))
     }
 
-    /// Accepts a lease from the leader, unless its start time is implausible or not newer than that
-    /// of the current lease. The lease becomes usable once this node has applied the lease's commit
-    /// index.
+    /// Accepts a lease for local reads. The lease becomes usable once this node has applied the log
+    /// up to `grant.commit`. The grant is ignored if its start time is implausible or no later than
+    /// that of the current lease, or if an unexpired earlier grant is still waiting to become
+    /// usable.
     fn accept_lease(&mut self, grant: LeaseGrant) {
         let is_plausible = grant.stamp >= self.started_at && grant.stamp <= self.now;
         let is_newer = self.lease.is_none_or(|lease| grant.stamp > lease.stamp);
         if !is_plausible || !is_newer {
             return;
         }
-        // Keep a pending lease until it has expired. If every new grant replaced the pending lease,
-        // a node that applies entries slowly would never reach a lease's commit index.
+        // A pending lease waits until this node has applied the log up to the lease's commit index.
+        // Do not replace it before it has expired. Each new grant can have a higher commit index,
+        // so a node that applies entries slowly would never get a usable lease.
         let has_pending = self
             .lease_pending
             .is_some_and(|pending| pending.stamp.plus(self.settings.hit_lease_ms) > self.now);
@@ -245,7 +250,8 @@ impl Core {
         self.activate_lease();
     }
 
-    /// Activates the pending lease if this node has applied the lease's commit index.
+    /// Starts using the granted lease for local reads, if this node has applied the log up to the
+    /// lease's commit index.
     pub(super) fn activate_lease(&mut self) {
         if let Some(grant) = self.lease_pending
             && (grant.commit <= self.applied || mutated!(LeaseBeforeApplied))
@@ -259,11 +265,13 @@ impl Core {
     /// Returns `true` once no node can serve reads from a state that lacks the entry at `index`.
     /// Always returns `false` if this node is not the leader.
     ///
-    /// Each member must have applied the entry, or must hold no lease from before the entry was
-    /// committed. A later lease becomes usable only after the entry is applied, so a member that
-    /// cannot apply entries delays the result by at most one lease length. Leases that earlier
-    /// leaders granted, even to nodes that have been removed since, are assumed to last for one
-    /// lease length from this leader's election.
+    /// A node serves reads only while it has a lease. Each member must therefore have applied the
+    /// entry, or its leases from before the entry's commit must have expired. Later leases are
+    /// harmless, because they become usable only after the entry is applied. A member that cannot
+    /// apply entries thus delays the result by at most one lease length.
+    ///
+    /// The leases of removed members, and all leases from earlier leaders, must have expired too.
+    /// The latter are assumed to last for one lease length from this leader's election.
     pub fn fence(&self, index: Index) -> bool {
         let RoleState::Leader(leader) = &self.state else {
             return false;
@@ -305,8 +313,8 @@ impl Core {
         }
     }
 
-    /// Saves the current log time in `known_time`, so that it is not lost when this node stops
-    /// being the leader.
+    /// Saves the current log time (the cluster's shared clock) in `known_time`, so that it is not
+    /// lost when this node stops being the leader.
     pub(super) fn save_log_time(&mut self) {
         self.known_time = self.log_time();
     }
@@ -317,7 +325,7 @@ impl Core {
 
     /// Returns whether this node is the leader and must advance log time (the cluster's shared
     /// clock). That is the case if:
-    /// - the state machine needs time to pass, or
+    /// - the passing of time can change the replicated state, for example by expiring records, or
     /// - log time is still zero, which state machines may use to mean "never", or
     /// - a member does not respond. When that member returns, the later log time shows that the
     ///   cluster has continued without it.
@@ -331,9 +339,12 @@ impl Core {
             || others.any(|it| !it.heard_within(self.settings.election_min_ms, self.now))
     }
 
-    /// Advances the leader's log time by `elapsed_ms`, but only while a majority replies and the
-    /// time is being written to the log. The next leader continues from the time of the last entry,
-    /// which must not be far behind the time in this leader's leases.
+    /// Advances the leader's log time (the cluster's shared clock) by `elapsed_ms`, at most by
+    /// `MAX_TIME_STEP_MS`.
+    ///
+    /// The clock stands still while no majority replies, or while `must_advance_time` is false,
+    /// because no timestamps are then being committed. The next leader continues from the last
+    /// entry's timestamp, so this leader's clock must not run far ahead of the log.
     pub(super) fn advance_log_time(&mut self, elapsed_ms: u64) {
         let must_advance_time = self.must_advance_time();
         let has_majority = self.majority_heard_within(self.settings.election_min_ms);
@@ -346,8 +357,8 @@ impl Core {
         }
     }
 
-    /// Returns the cluster's current log time. The leader returns its own running value, and other
-    /// nodes return the newest value that they have received.
+    /// Returns the current log time (the cluster's shared clock). The leader returns its own
+    /// running value, and other nodes return the newest value that they have received.
     pub fn log_time(&self) -> LogTime {
         let own = match &self.state {
             RoleState::Leader(leader) => leader.time,

@@ -1,12 +1,12 @@
-//! The Raft log in memory. It holds all entries after the position `base`; older entries exist only
-//! in a snapshot.
+//! The Raft log in memory. It holds all entries after the position `base`; older entries have been
+//! compacted into a snapshot.
 
 use std::collections::VecDeque;
 
 use crate::entry::Entry;
 use crate::ids::{Index, LogTime, Position, Term};
 
-/// The consecutive log entries in memory. Their terms and times never decrease.
+/// The consecutive log entries in memory. Their terms and timestamps never decrease.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Log {
     base: Position,
@@ -29,7 +29,7 @@ impl Log {
         }
     }
 
-    /// Returns the index and term that precede the first entry in memory.
+    /// Returns the index and term of the entry just before the first entry in memory.
     pub fn base(&self) -> Position {
         self.base
     }
@@ -40,13 +40,14 @@ impl Log {
         self.base.index.next()
     }
 
-    /// Returns the position of the last entry, or the base position if the log is empty.
+    /// Returns the position of the last entry. If no entry is in memory, returns the position of
+    /// the last compacted entry.
     pub fn last(&self) -> Position {
         self.entries.back().map_or(self.base, Entry::position)
     }
 
-    /// Returns the log time of the last entry, or the time at the base position if the log is
-    /// empty.
+    /// Returns the timestamp of the last entry. If no entry is in memory, returns the timestamp of
+    /// the last compacted entry.
     pub fn last_time(&self) -> LogTime {
         self.entries
             .back()
@@ -70,7 +71,7 @@ impl Log {
     }
 
     /// Returns the term of the entry at `index`, or `None` if that entry is not in memory. The term
-    /// of the entry just before the first (the base) is also available.
+    /// of the last compacted entry is still available.
     pub fn term_at(&self, index: Index) -> Option<Term> {
         if index == self.base.index {
             return Some(self.base.term);
@@ -78,8 +79,9 @@ impl Log {
         self.entry(index).map(|entry| entry.term)
     }
 
-    /// Returns whether `entry` can be put at its index: the log must have the preceding index, and
-    /// term and time must not decrease. Any entry that is currently at that index is ignored.
+    /// Returns whether `entry` can be put at its index. The log must have the preceding entry, and
+    /// that entry's term and timestamp must not be higher. Any entry that is currently at the same
+    /// index is ignored.
     pub fn fits_after_previous(&self, entry: &Entry) -> bool {
         let before = entry.index.previous();
         let time = match self.entry(before) {
@@ -91,7 +93,8 @@ impl Log {
             && time <= entry.time
     }
 
-    /// Returns whether the log has an entry with this index and term.
+    /// Returns whether the log has an entry with this index and term. The last compacted entry is
+    /// included.
     pub fn holds(&self, position: Position) -> bool {
         self.term_at(position.index) == Some(position.term)
     }
@@ -152,8 +155,8 @@ impl Log {
             .sum();
     }
 
-    /// Drops the entries up to `up_to`, which a snapshot now includes. The newest of these entries
-    /// are kept, up to a total of `tail_bytes`.
+    /// Compacts the log after a snapshot up to the index `up_to`. Of the entries that the snapshot
+    /// includes, only the newest `tail_bytes` stay in memory.
     pub fn compact(&mut self, up_to: Index, tail_bytes: usize) {
         self.cover(up_to);
         while self.covered_bytes > tail_bytes {
@@ -167,9 +170,9 @@ impl Log {
         }
     }
 
-    /// Returns the last position at or before `at` where this log can still match another log that
-    /// contains `at`. Entries with a higher term than `at` are skipped, because they cannot match
-    /// (Raft paper, end of section 5.3).
+    /// Returns the last position at which this log can still match another log, given that the
+    /// other log contains `at`. The search goes backwards from `at.index`, and skips entries whose
+    /// term is higher than `at.term` (Raft paper, end of section 5.3).
     pub fn last_possible_match(&self, at: Position) -> Position {
         let mut index = at.index.min(self.last().index);
         while index > self.base.index {

@@ -44,7 +44,7 @@ pub enum ChangeError {
     /// An earlier change of the voters, at this log index, is not committed yet.
     #[error("the change at index {0} is not committed yet; try again")]
     Pending(Index),
-    /// The node already has the requested role.
+    /// The node already has the requested role, or the node to add is already a voter.
     #[error("{0} already has this role")]
     NoChange(NodeId),
     /// The node to promote, demote or remove is not a member.
@@ -163,8 +163,8 @@ impl Core {
     }
 
     /// Checks that a majority of the voters in `next` is responding, so that they can commit
-    /// without the voter that leaves. A remaining voter may have failed unnoticed, because the
-    /// leaving voter has kept up the majority.
+    /// without the voter that leaves. One of them may have failed without any effect so far,
+    /// because the leaving voter still counted towards the majority.
     fn check_remaining_voters(&self, next: &Membership) -> Result<(), ChangeError> {
         if self.membership().changed_voters(next) == 0 {
             return Ok(());
@@ -255,9 +255,9 @@ impl Core {
         }
     }
 
-    /// Applies the consequences of a committed membership to this node. The node stops if its store
-    /// is retired, reports its own removal, and resigns as leader if it is no longer a voter. Does
-    /// nothing while the log has a newer, uncommitted membership.
+    /// Reacts to a newly committed membership. The node stops if the membership bans its store
+    /// (data directory). It reports its removal if it is no longer a member, and resigns as leader
+    /// if it is no longer a voter. Does nothing while the log has a newer, uncommitted membership.
     pub(super) fn on_membership_committed(&mut self) {
         let committed = Arc::clone(&self.memberships[0].1);
         if self.memberships.len() > 1 {
@@ -297,8 +297,8 @@ impl Core {
 /// Methods for the membership changes that the leader makes automatically, at most one at each
 /// heartbeat.
 impl Core {
-    /// Records the leader's own configured peers and command version in the log, if they have
-    /// changed.
+    /// Records the leader's own configured peers and supported command format in the log, if they
+    /// have changed.
     pub(super) fn record_own_statement(&mut self) {
         let id = self.id;
         let Some(statement) = self.statement.clone() else {
@@ -313,8 +313,9 @@ impl Core {
         self.record_members();
     }
 
-    /// Makes the next automatic membership change, if any is needed: readmits, promotes, adds or
-    /// removes one member.
+    /// Makes the next automatic membership change, if any is needed: promotes, adds or removes one
+    /// member, or readmits a member whose disk was wiped. If this leader is itself being replaced
+    /// by a new node, it may transfer its leadership instead.
     pub(super) fn update_membership(&mut self) {
         if self.check_can_change().is_err() || self.readmit_member() || self.transfer_if_replaced()
         {
@@ -328,8 +329,9 @@ impl Core {
         }
     }
 
-    /// Readmits one member that has returned with a new store (data directory): makes the member a
-    /// learner, and retires its old store. Returns whether a membership entry was appended.
+    /// Readmits one member that has returned with a new store (data directory), for example after
+    /// its disk was wiped. Makes the member a learner, and bans its old store. Returns whether a
+    /// membership entry was appended.
     fn readmit_member(&mut self) -> bool {
         let recorded_at = self.log.last().index.next();
         let RoleState::Leader(leader) = &mut self.state else {
@@ -379,8 +381,8 @@ impl Core {
             .map(Change::Promote)
     }
 
-    /// Returns the peer list that a majority of the voters has configured identically. Returns
-    /// `None` if no list has a majority.
+    /// Returns the list of peers that a majority of the voters have in their configurations.
+    /// Returns `None` if no majority has configured the same list.
     pub fn agreed_peers(&self) -> Option<&[NodeId]> {
         let membership = self.membership();
         let statements: Vec<&Statement> = membership
@@ -399,14 +401,16 @@ impl Core {
             .filter(|peers| !peers.is_empty())
     }
 
-    /// In a cluster of two voters, returns the peer list of a voter whose configuration replaces
-    /// the other voter by a new node. Such a list can never get a majority of the two, because a
-    /// node does not run with a list that omits itself.
+    /// Detects that one of exactly two voters is being replaced. Returns a voter's configured peer
+    /// list if that list has a new node in place of the other voter.
+    ///
+    /// `agreed_peers` cannot find such a list: both voters would have to configure it, but no node
+    /// runs with a list that omits the node itself.
     fn peers_with_replacement(&self) -> Option<&[NodeId]> {
         let membership = self.membership();
         let mut voters: Vec<NodeId> = membership.voters().collect();
-        // Check the leader's list first, so that it wins if each voter's list replaces the other
-        // voter.
+        // Check the leader's configured peers first. If each of the two voters is configured to
+        // replace the other, the leader's configuration then wins.
         voters.sort_by_key(|id| *id != self.id);
         let [first, second] = voters[..] else {
             return None;
@@ -420,18 +424,18 @@ impl Core {
             })
     }
 
-    /// In a cluster of two voters, returns the change that adds a configured replacement node as a
-    /// learner, once that node is connected. The old voter is removed only after the replacement
-    /// votes and two of the three lists agree. A mistake in one configuration file therefore
-    /// removes no node.
+    /// Starts replacing one of exactly two voters: returns the change that adds the new node as a
+    /// learner, once that node is connected. The old voter is removed only later, when the new node
+    /// is a voter and two of the three voters have configured the same peers. A mistake in one
+    /// configuration file therefore removes no node.
     fn next_replacement(&self) -> Option<Change> {
         let is_new = |id: &&NodeId| {
             !self.membership().members.contains_key(id) && self.connected.contains(id)
         };
         let node = *self.peers_with_replacement()?.iter().find(is_new)?;
-        // Add the replacement only while the membership is committed and the other voter is
-        // connected. If the other voter is gone, a new cluster must be formed, and the replacement
-        // can join that cluster only if its log is still empty.
+        // Add the new node only while the membership is committed and the other voter is connected.
+        // If the other voter is gone for good, an operator must form a new cluster. The new node
+        // can join that cluster only if it has received no log from this one.
         let mut others = self.membership().voters().filter(|id| *id != self.id);
         if self.commit < self.in_force().0 || !others.all(|id| self.connected.contains(&id)) {
             return None;
@@ -442,9 +446,10 @@ impl Core {
         })
     }
 
-    /// Transfers leadership away if this leader is being replaced by a new node. The new node is
-    /// not in this leader's configuration, so this leader cannot reach it; the successor is a voter
-    /// that has it configured. Returns whether a transfer is in progress.
+    /// Transfers leadership away if the voters' configurations replace this leader by a new node.
+    /// This leader cannot add the new node, because its own configuration lacks the node's address.
+    /// The successor is a voter that has the new node configured. Returns whether a transfer is in
+    /// progress.
     fn transfer_if_replaced(&mut self) -> bool {
         let Some(peers) = self
             .agreed_peers()
@@ -468,14 +473,14 @@ impl Core {
         }
         let is_under_way =
             matches!(&self.state, RoleState::Leader(leader) if leader.transfer.is_some());
-        // Choose the successor at random, because one particular voter might keep handing
-        // leadership back.
+        // Choose the successor at random. A fixed choice could get stuck on a voter that keeps
+        // handing leadership back to this node.
         let at = self.random.between(0, successors.len() as u64 - 1);
         is_under_way || self.transfer_leadership(successors[at as usize]).is_ok()
     }
 
     /// Returns the next change that brings the membership closer to the peer list that a majority
-    /// has configured. The order is:
+    /// of the voters has configured. The steps are:
     /// 1. Remove unlisted members that do not respond.
     /// 2. Add newly listed peers as learners.
     /// 3. Once all listed peers are voters, remove the remaining unlisted members, the leader last.

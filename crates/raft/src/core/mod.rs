@@ -16,7 +16,7 @@ mod commit; // commits entries that a majority has stored, and outputs them to b
 mod snapshot; // sends snapshots to followers that need compacted entries
 
 mod incarnation; // detects restarts, wiped disks and restored backups
-mod lease; // heartbeats, leases for local reads, and log time
+mod lease; // heartbeats, leases for local reads, and the cluster's shared clock
 mod membership; // adds and removes members
 
 mod log; // the log entries in memory
@@ -58,7 +58,8 @@ pub struct Core {
     now: NodeTime,
     last_tick: NodeTime,
     started_at: NodeTime,
-    /// This node's configured peers and supported command version, which it reports to the leader.
+    /// This node's configured peers and the newest command format that it supports. The node
+    /// reports both to the leader.
     statement: Option<Statement>,
     /// The peers that this node is connected to, including peers that are not members.
     connected: BTreeSet<NodeId>,
@@ -83,20 +84,22 @@ pub struct Core {
     /// The index up to which this node's log is known to match the log of the current term's
     /// leader.
     matched: Index,
-    /// The newest log time received from a leader.
+    /// The newest reading of the cluster's shared clock that this node has received from a leader,
+    /// or has had as leader itself.
     known_time: LogTime,
-    /// The last result of `StateMachine::needs_time`: whether the state machine needs log time to
-    /// advance.
+    /// Whether the passing of time can change the replicated state, as last reported by the caller.
+    /// If so, a leader must keep the cluster's shared clock running.
     needs_time: bool,
-    /// A granted lease that this node cannot use until it has applied the lease's commit index.
+    /// A lease for local reads that was granted but is not usable yet, because this node has not
+    /// applied the log up to the lease's commit index.
     lease_pending: Option<LeaseGrant>,
     lease: Option<LeaseGrant>,
-    /// The time, by this node's clock, until which nodes that were removed from the cluster may
-    /// still hold a lease.
+    /// The time, by this node's clock, until which removed members may still have a lease that lets
+    /// them serve reads.
     former_leases_until: NodeTime,
     incoming_snapshot: Option<IncomingSnapshot>,
 
-    /// The index of the last committed entry that was output to be applied.
+    /// The index of the last committed entry that the core has handed to the caller for applying.
     applying: Index,
     applied: Index,
     disk: Persistence,
@@ -120,7 +123,8 @@ enum RoleState {
 pub struct Start {
     /// This node's id.
     pub id: NodeId,
-    /// Identifies this run of the node. The start counter in it must already be on disk.
+    /// Identifies this run of the node. Its start counter (`incarnation.start`) must already be on
+    /// disk.
     pub incarnation: Incarnation,
     /// The timeouts and limits that the core uses.
     pub settings: Settings,
@@ -128,7 +132,8 @@ pub struct Start {
     pub seed: u64,
     /// The current reading of this node's clock.
     pub now: NodeTime,
-    /// This node's configured peers and supported command version, which it reports to the leader.
+    /// This node's configured peers and the newest command format that it supports. The node
+    /// reports both to the leader.
     pub statement: Option<Statement>,
     /// The state that was read from disk. If it has a snapshot, the state machine must already have
     /// been restored from that snapshot.
@@ -197,8 +202,8 @@ impl Core {
     }
 
     /// Extends the timeouts for peers and for the disk by `ms`, the time for which the process did
-    /// not run (it was stopped, suspended, or starved of CPU). Leases, [`Core::fence`] and log time
-    /// are not adjusted. Call this before the next [`Core::set_time`].
+    /// not run (it was stopped, suspended, or starved of CPU). Leases for local reads are not
+    /// extended. Call this before the next [`Core::set_time`].
     pub fn exclude_pause(&mut self, ms: u64) {
         self.election_due = self.election_due.plus(ms);
         self.leader_contact = self.leader_contact.map(|at| at.plus(ms));
@@ -277,8 +282,8 @@ impl Core {
         }
     }
 
-    /// Sets the peers and the command version that this node reports to the leader. Call this when
-    /// the configuration changes.
+    /// Sets the configured peers and the supported command format that this node reports to the
+    /// leader. Call this when the configuration changes.
     pub fn set_statement(&mut self, statement: Statement) {
         self.statement = Some(statement);
     }

@@ -7,8 +7,9 @@ use crate::entry::Entry;
 use crate::ids::{Index, NodeId, Position, StoreId, Term};
 use crate::message::{Envelope, LeaseGrant, SnapshotMeta};
 
-/// The work that the core's caller must carry out. The fields are independent of each other and can
-/// be processed at different speeds, but the items within a field must be processed in order.
+/// The work that the core's caller must carry out. The fields can be processed at different speeds,
+/// except that `restore` must come before `committed`. The items within a field must be processed
+/// in order.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub struct Output {
     /// Messages to send now. The network may lose, duplicate or reorder them.
@@ -46,7 +47,7 @@ pub struct ChunkRead {
     pub length: usize,
 }
 
-/// A request to write a snapshot chunk that was received from the leader to disk.
+/// A request to store a snapshot chunk from the leader on disk.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct ChunkWrite {
     /// The snapshot that the chunk belongs to. If the previous chunk belonged to a different
@@ -73,7 +74,8 @@ pub enum CoreEvent {
     Leader(Option<NodeId>),
     /// This node is the leader of the given term, and has now applied all entries of earlier terms.
     LeaderReady(Term),
-    /// This node has a new lease, and has already applied the log up to the lease's commit index.
+    /// This node has a new lease that lets it serve reads from its own state. The lease can be used
+    /// at once.
     Lease(LeaseGrant),
     /// The membership from the log entry at this index is now in effect.
     Membership(Index),
@@ -82,8 +84,8 @@ pub enum CoreEvent {
     /// The cluster no longer accepts this store (data directory). The node must restart with an
     /// empty store.
     StoreRetired(StoreId),
-    /// Uncommitted entries were dropped from this node's log, so the proposals in those entries
-    /// have failed.
+    /// Uncommitted entries were dropped from this node's log. Their commands may be lost, so the
+    /// proposers must resend them.
     Truncated {
         /// The index of the first dropped entry.
         from: Index,
@@ -91,7 +93,7 @@ pub enum CoreEvent {
     /// This follower's log has reached its size limit. Entries from the leader are dropped until a
     /// snapshot has compacted the log.
     LogFull,
-    /// Another node uses this node's id.
+    /// Another node uses this node's id, which is the given value.
     DuplicateId(NodeId),
     /// The core has stopped permanently, because a message violates a Raft invariant, for example
     /// by contradicting a committed entry. The cause is a bug or a damaged disk.

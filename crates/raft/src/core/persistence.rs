@@ -20,22 +20,24 @@ pub(super) struct Persistence {
     /// Whether a disk write has failed. After a failure, the node no longer votes or acknowledges
     /// entries.
     pub(super) failed: bool,
-    /// The id of the last write that was output.
+    /// The id of the last write that the core has handed to the caller.
     newest: WriteId,
     /// The id of the last write that has finished.
     finished: WriteId,
     /// The unfinished writes, each with the last log index that will be on disk after that write.
     in_progress: VecDeque<(WriteId, Index)>,
-    /// The time of the disk's last progress: when a write last finished, or when the idle disk got
-    /// a new write. `None` while no write is pending.
+    /// The start of the timeout for a hung disk: when a write last finished, or when the idle disk
+    /// got a new write. `None` while no write is pending.
     busy_since: Option<NodeTime>,
     /// The id of the write that stores the current term and vote.
     term_write: WriteId,
-    /// Whether the term or the vote has changed since the last write was output.
+    /// Whether the term or the vote has changed, and must be included in the next write.
     term_changed: bool,
-    /// The lowest log index that was appended since the last write was output.
+    /// The index of the first log entry that the next write must include. `None` if there are no
+    /// new entries.
     entries_from: Option<Index>,
-    /// A snapshot that has replaced the log since the last write was output.
+    /// A snapshot that has replaced the log in memory. The next write must replace the log on disk
+    /// too.
     reset: Option<Arc<SnapshotMeta>>,
     /// The messages that are held back until the term and vote are on disk, each with the id of the
     /// write that it waits for.
@@ -233,8 +235,8 @@ impl Core {
             !matches!(self.state, RoleState::Leader(_)),
             "a leader only appends to its log"
         );
-        // `matched` is normally below `from` already. Only a faulty leader replaces entries that it
-        // has sent itself.
+        // Lower `matched`, in case it covers dropped entries. That happens only if a faulty leader
+        // replaces entries that it has sent itself.
         self.matched = self.matched.min(from.previous());
         self.log.truncate(from);
         self.disk.truncated(from);

@@ -1,4 +1,5 @@
-//! The leader's replication and lease state for each of the other members.
+//! The state that the leader keeps for each other member: replication progress, and the lease for
+//! local reads.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -6,7 +7,8 @@ use std::sync::Arc;
 use crate::ids::{Incarnation, Index, NodeTime};
 use crate::message::SnapshotMeta;
 
-/// The leader's replication and lease state for one other member.
+/// The state that the leader keeps for one other member: replication progress, and the lease for
+/// local reads.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(super) struct Progress {
     /// The run of the member's process that the other fields describe. `None` until the member has
@@ -19,32 +21,35 @@ pub(super) struct Progress {
     pub(super) flow: Flow,
     /// When the member's last reply arrived.
     pub(super) heard_at: Option<NodeTime>,
-    /// When replication to the member last advanced, or when sending resumed after an idle period.
-    /// The timeout for resending entries starts at this time.
+    /// The start of the timeout for resending entries: when the member last acknowledged new data,
+    /// or when sending began again after a break.
     pub(super) advanced_at: NodeTime,
     /// The commit index in the last append message to the member.
     pub(super) commit_sent: Index,
     /// The newest heartbeat round that the member has replied to.
     pub(super) round: u64,
     pub(super) applied: Index,
-    /// A clock reading from the member's heartbeat reply. It can start a lease once a majority has
-    /// replied to a later heartbeat round (see the module `lease`).
+    /// An unconfirmed clock reading from the member's heartbeat reply. It can become the start of
+    /// the member's lease for local reads, once a majority has replied to a later heartbeat round.
     pub(super) stamp: Option<Stamp>,
-    /// The member's newest clock reading that may start a lease. The leader sends it back in the
-    /// following heartbeats.
+    /// The member's newest clock reading for which a majority has confirmed this leader. Heartbeats
+    /// send it back to the member as the start of its lease for local reads.
     pub(super) confirmed_stamp: Option<NodeTime>,
-    /// The time, by the leader's clock, until which the member may hold a lease.
+    /// The time, by the leader's clock, until which the member may have a lease that lets it serve
+    /// reads.
     pub(super) lease_until: NodeTime,
 }
 
 /// A clock reading from a member's heartbeat reply. Once the leader has confirmed that it still
-/// leads, the reading becomes the start of the member's lease.
+/// leads, the reading becomes the start of the member's lease for local reads.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(super) struct Stamp {
-    /// The encoded reading of the member's clock.
+    /// The reading of the member's clock. It includes a random offset that only the member can
+    /// remove.
     pub(super) clock: NodeTime,
-    /// The first heartbeat round that is sent after the reading arrived. The reading is confirmed
-    /// when a majority has replied to this round.
+    /// The first heartbeat round that is sent after the member's clock reading has arrived. Once a
+    /// majority has replied to this round, the leader may grant a lease that starts at that
+    /// reading.
     pub(super) round: u64,
     /// When the member's reply arrived, by the leader's clock.
     pub(super) arrived_at: NodeTime,
@@ -56,7 +61,7 @@ pub(super) enum Flow {
     /// The leader is searching for the last entry at which the two logs match, and sends one
     /// message at a time.
     Probe {
-        /// Whether the leader is waiting for the reply to a probe.
+        /// Whether an append message has been sent, and the leader is waiting for the reply.
         waiting: bool,
     },
     /// The logs match, so the leader pipelines entries without waiting for replies, up to the
@@ -102,7 +107,8 @@ impl Progress {
     }
 
     /// Resets the progress, because a new run of the member's process has replied. Only
-    /// `lease_until` is kept, because a lease of the previous run may still be valid.
+    /// `lease_until` is kept, because the previous run may still have a lease that lets it serve
+    /// reads.
     pub(super) fn restart(&mut self, incarnation: Incarnation, next: Index, now: NodeTime) {
         *self = Progress {
             incarnation: Some(incarnation),
@@ -130,7 +136,8 @@ impl Progress {
         self.advanced_at = now;
     }
 
-    /// Allows the next probe to be sent without waiting for the reply to the previous probe.
+    /// Lets the leader send another append message without waiting for the reply to the last one.
+    /// This only affects probe mode, in which the leader sends one message at a time.
     pub(super) fn repeat_probe(&mut self) {
         if let Flow::Probe { waiting } = &mut self.flow {
             *waiting = false;

@@ -9,7 +9,7 @@ use crate::message::{self, Message};
 use super::progress::Flow;
 use super::{Core, CoreEvent, RoleState};
 
-/// Methods with which the leader sends entries and handles acknowledgements.
+/// The leader's side of replication: sending entries and handling acknowledgements.
 impl Core {
     /// Sends new entries to every member, as far as the member's in-flight limits allow.
     pub(super) fn send_appends(&mut self) {
@@ -88,8 +88,9 @@ impl Core {
         }
     }
 
-    /// Handles a member's rejection of an append whose preceding entry did not match its log. Goes
-    /// back to an earlier index, chosen with the member's `hint`, and probes from there.
+    /// Handles a member's rejection of an append message whose preceding entry did not match the
+    /// member's log. Uses the member's `hint` to choose an earlier index, and tries again from
+    /// there, one message at a time.
     pub(super) fn on_append_rejected(&mut self, from: NodeId, previous: Index, hint: Position) {
         let now = self.now;
         let base = self.log.base();
@@ -156,8 +157,9 @@ impl Core {
         }
     }
 
-    /// Notifies the core that `peer` is connected. A leader then repeats its unanswered probe to
-    /// that peer immediately.
+    /// Notifies the core that `peer` is connected. If this node is the leader and is still
+    /// searching for the point at which the peer's log matches, it repeats its unanswered append
+    /// message immediately.
     pub fn reachable(&mut self, peer: NodeId) {
         self.connected.insert(peer);
         if let Some(progress) = self.progress_mut(peer) {
@@ -166,7 +168,7 @@ impl Core {
     }
 }
 
-/// Methods with which a follower appends and acknowledges the leader's entries.
+/// The follower's side of replication: appending and acknowledging the leader's entries.
 impl Core {
     /// Accepts `from` as the leader of the current term, and restarts the election timer. Returns
     /// `false` and halts the core if this node is itself the leader of that term.
@@ -194,8 +196,9 @@ impl Core {
             return;
         }
         if previous.index < self.commit {
-            // The message is old, or this node has restarted. Acknowledge up to the commit index,
-            // because committed entries always match the leader's log.
+            // The message starts below this node's commit index, because it is old or this node has
+            // restarted. Acknowledge up to the commit index: committed entries always match the
+            // leader's log.
             self.matched = self.matched.max(self.commit);
             self.acknowledge_if_stored();
             return;
@@ -235,8 +238,8 @@ impl Core {
                 matched = entry.index;
                 continue;
             }
-            // Let a follower's log grow to twice `max_log_bytes`. The leader already stops
-            // accepting proposals at `max_log_bytes`.
+            // Stop appending at twice `max_log_bytes`. This limit is only a safeguard, because the
+            // leader already stops accepting proposals at `max_log_bytes`.
             if self.log.bytes() + entry.size_bytes() > 2 * self.settings.max_log_bytes {
                 self.report(CoreEvent::LogFull);
                 if !has_grown {

@@ -24,10 +24,11 @@ pub(super) struct IncomingSnapshot {
     is_writing: bool,
 }
 
-/// Methods through which the caller reports that a snapshot was taken or has failed.
+/// Methods that notify the core of a new snapshot or of a failed snapshot transfer.
 impl Core {
     /// Notifies the core that a snapshot of this node's state is on disk. The core drops the log
-    /// entries that the snapshot includes, except for the newest [`Settings::tail_bytes`].
+    /// entries that the snapshot includes, but keeps the newest of them (see
+    /// [`Settings::tail_bytes`]).
     ///
     /// [`Settings::tail_bytes`]: crate::settings::Settings::tail_bytes
     pub fn snapshot_taken(&mut self, meta: Arc<SnapshotMeta>) {
@@ -77,7 +78,7 @@ impl Core {
     }
 }
 
-/// Methods with which the leader sends a snapshot.
+/// The leader's side of a snapshot transfer.
 impl Core {
     /// Starts sending the newest snapshot to the member `to`.
     pub(super) fn send_snapshot(&mut self, to: NodeId) {
@@ -118,8 +119,8 @@ impl Core {
         }
     }
 
-    /// Sends a snapshot chunk that the caller has read from disk to the follower. The chunk is
-    /// dropped if the follower no longer needs it.
+    /// Sends the follower a snapshot chunk that the caller has read from disk. The chunk is dropped
+    /// if the follower no longer needs it.
     pub fn snapshot_chunk_read(&mut self, read: ChunkRead, data: Bytes) {
         let now = self.now;
         if self.is_stopped() {
@@ -172,9 +173,9 @@ impl Core {
         }
     }
 
-    /// Resends a snapshot chunk to each responsive member whose reply is overdue. If a newer
-    /// snapshot exists by now, starts sending that snapshot instead. The member's reply gives the
-    /// offset at which to continue.
+    /// Resends the current snapshot chunk to each member that still replies to heartbeats but has
+    /// not acknowledged the chunk in time. If a newer snapshot exists by now, starts sending that
+    /// snapshot instead.
     pub(super) fn resend_lost_chunks(&mut self) {
         let now = self.now;
         let timeout_ms = 2 * self.settings.election_max_ms;
@@ -209,7 +210,7 @@ impl Core {
     }
 }
 
-/// Methods with which a follower receives and installs a snapshot.
+/// The follower's side of a snapshot transfer: receiving and installing the snapshot.
 impl Core {
     pub(super) fn on_snapshot_chunk(
         &mut self,
@@ -288,8 +289,9 @@ impl Core {
         }
     }
 
-    /// Replaces the state machine's state and the log by a completely received snapshot. Does
-    /// nothing unless the snapshot is ahead of the commit index.
+    /// Replaces the state machine's state and the log by a completely received snapshot. If the log
+    /// already has the snapshot's last entry, only commits up to that entry. Does nothing unless
+    /// the snapshot is ahead of the commit index.
     fn install_snapshot(&mut self, meta: Arc<SnapshotMeta>) {
         let last = meta.last;
         if last.index <= self.commit && !mutated!(SnapshotLowersCommit) {
@@ -310,7 +312,7 @@ impl Core {
             self.applying = last.index;
             self.disk.reset(Arc::clone(&meta));
             self.snapshot = Some(Arc::clone(&meta));
-            // Drop the active and the pending lease, because the state is about to be replaced.
+            // Drop all leases for local reads, because the state is about to be replaced.
             self.lease = None;
             self.lease_pending = None;
             self.output.committed.clear();

@@ -21,7 +21,8 @@ pub struct PeerProgress {
     pub matched: Index,
     /// The index up to which the member has applied the log.
     pub applied: Index,
-    /// The mode in which the leader replicates to the member: `probe`, `replicate` or `snapshot`.
+    /// The mode in which the leader replicates to the member: `probe` (searching for the point at
+    /// which the logs match), `replicate` or `snapshot`.
     pub flow: &'static str,
     /// The number of snapshot bytes that the member has received. `None` if no snapshot is being
     /// sent.
@@ -149,7 +150,7 @@ impl Core {
         }
     }
 
-    /// Returns this node's most recent lease, which may have expired.
+    /// Returns this node's most recent lease for local reads. The lease may have expired.
     pub fn lease(&self) -> Option<LeaseGrant> {
         self.lease
     }
@@ -165,7 +166,7 @@ impl Core {
     }
 
     /// Returns whether the core has stopped permanently, because a Raft invariant was violated, the
-    /// cluster has retired this node's store, or a disk write has failed.
+    /// cluster has banned this node's data directory, or a disk write has failed.
     pub fn is_stopped(&self) -> bool {
         self.halted || self.disk.failed
     }

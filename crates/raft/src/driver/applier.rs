@@ -1,8 +1,8 @@
 //! The thread that applies committed entries. It owns the state machine, and the client sessions
 //! that detect resent commands.
 //!
-//! Each command is first checked against the sessions, so that it is applied only once. Entries
-//! without a new command still pass their log time to the state machine. A snapshot is the exact
+//! Each command is first checked against the sessions, so that it is applied only once. An entry
+//! without a new command still passes its timestamp to the state machine. A snapshot is the exact
 //! state between two batches of entries. This thread only captures that state; the snapshot thread
 //! reads it and writes it to disk.
 
@@ -137,9 +137,9 @@ impl Applier {
         self.last
     }
 
-    /// Applies those committed entries of `log` (as read from disk) that this applier has not
-    /// applied yet. Returns `false` if `log` does not continue from the last applied entry, which
-    /// must be in `log` or be the end of its snapshot.
+    /// Applies the committed entries in `log` that this applier has not applied yet. Returns
+    /// `false` if `log` does not continue from the applier's state, for example because the needed
+    /// entries were compacted.
     pub(super) fn catch_up(&mut self, log: &Recovered) -> bool {
         let snapshot = log.snapshot.as_ref().map(|it| it.last).unwrap_or_default();
         let commit = log.hard_state.commit.max(snapshot.index);
@@ -176,8 +176,8 @@ impl Applier {
         batch.results
     }
 
-    /// Converts an entry to the event that the state machine receives, and updates the client
-    /// sessions and the membership.
+    /// Converts an entry to the event that the state machine receives. Also updates the membership,
+    /// and the client sessions that detect resent commands.
     fn event<'a>(&mut self, entry: &'a Entry, batch: &mut Batch<'a>) -> Event<'a> {
         match &entry.payload {
             Payload::Empty | Payload::Time => {
@@ -299,8 +299,8 @@ impl<'a> Batch<'a> {
         }
     }
 
-    /// Records the result of a duplicate or refused command. Returns the event that the state
-    /// machine gets in place of the command, which only advances its time.
+    /// Records the result of a duplicate or refused command. Returns `Event::Time`, so that the
+    /// state machine gets only the entry's timestamp and not the command.
     fn skip(&mut self, position: Position, result: Result<Bytes, Refusal>) -> Event<'a> {
         self.results.push(CommandResult { position, result });
         Event::Time
@@ -310,7 +310,8 @@ impl<'a> Batch<'a> {
 /// Produces the bytes of a snapshot, in this order: the length of the encoded client sessions, the
 /// client sessions, and the state machine's state.
 pub(super) struct SnapshotContent {
-    /// The client sessions, which form the first piece. `None` once that piece has been produced.
+    /// The client sessions (the state that detects resent commands), which form the snapshot's
+    /// first piece. `None` once that piece has been produced.
     sessions: Option<Sessions>,
     machine: Box<dyn SnapshotSource>,
 }

@@ -2,9 +2,9 @@
 //! rejects the current store.
 //!
 //! [`crate::bootstrap`] makes the decisions, and this module carries them out. To become a founding
-//! member of a cluster, the node stops its core and workers, writes the first entry of the log, and
-//! starts core and workers again. The node's thread blocks on the disk meanwhile, which happens
-//! only once in the life of a store.
+//! member of a cluster, the node stops its core and workers, writes the cluster's first entry, and
+//! starts core and workers again. The node's thread blocks on the disk meanwhile, which is
+//! acceptable because it happens only when a cluster is created.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -40,7 +40,8 @@ const FIRST: Position = Position {
 };
 
 /// Creates the [`Bootstrap`] state machine, which creates or joins a cluster. `state` describes
-/// what the store contains. `standalone` is the table that a new cluster may start with.
+/// what the store contains. `standalone` is the node's stick table from standalone mode, which a
+/// new cluster may start with.
 pub(super) fn start<F: Files>(
     config: &Config,
     instance: &Instance<F>,
@@ -144,8 +145,8 @@ impl<F: Files> Node<F> {
         let known_term = self.instance.core.term();
         self.close_instance();
         let written = self.write_initial_cluster(initial, known_term);
-        // Reopen the store with the new log. Keep the incarnation, so that peers do not see this as
-        // a restart of the node.
+        // Reopen the store with the new log. Keep `incarnation`, which identifies this run of the
+        // node, so that peers do not see a restart.
         match written.and_then(|()| self.restart_instance(Some(incarnation))) {
             Ok(_) => {
                 if matches!(self.trouble, Some(Trouble::Unfinished(_))) {
@@ -158,8 +159,8 @@ impl<F: Files> Node<F> {
         }
     }
 
-    /// Moves the store (data directory) that the cluster has rejected aside, and continues with a
-    /// new, empty store.
+    /// Handles the cluster's rejection of this node's store (data directory): moves the store
+    /// aside, and continues with a new, empty store.
     pub(super) fn replace_store(&mut self, retired: StoreId) {
         log::error!(
             "raft {}: the cluster has rejected store {retired} of this node, because it is an old \
@@ -198,8 +199,8 @@ impl<F: Files> Node<F> {
         Ok(())
     }
 
-    /// Stops the worker threads and closes the store. Also ends the lease, and replies "not leader"
-    /// to all pending proposals, so that their senders retry elsewhere.
+    /// Stops the worker threads and closes the store. Also ends the lease for local reads, and
+    /// replies "not leader" to all pending proposals, so that their senders retry elsewhere.
     fn close_instance(&mut self) {
         self.lease.end();
         self.machine_is_leader = false;
@@ -291,8 +292,8 @@ impl<F: Files> Node<F> {
     }
 }
 
-/// Returns the position and log time for the entry with which a new cluster continues an existing
-/// log. The entry gets a term higher than any that this node has seen.
+/// Returns the position and the timestamp for a new cluster's first entry, if that cluster
+/// continues an existing log. The entry gets a term higher than any that this node has seen.
 fn continuation(recovered: &Recovered, known_term: Term) -> Result<(Position, LogTime), String> {
     let (last, time) = match (recovered.entries.last(), &recovered.snapshot) {
         (Some(last), _) => (last.position(), last.time),
@@ -310,13 +311,13 @@ fn continuation(recovered: &Recovered, known_term: Term) -> Result<(Position, Lo
 /// A marker file that reveals whether `tcpffee cluster form` was interrupted while it turned an
 /// existing log into a new cluster.
 ///
-/// That command first writes the new cluster id to the store, so that the old cluster is not split,
-/// and then appends the entry with the new membership. A crash between the two steps leaves the old
-/// cluster's log under the new id. The marker is written before both steps, so that the next start
-/// can detect this state.
+/// That command first writes the new cluster id to the store, and then appends the entry with the
+/// new membership. In the reverse order, a crash could leave two memberships under the old cluster
+/// id. In this order, a crash can leave the old membership under the new id. The marker is written
+/// before both steps, so that the next start can detect that state.
 pub(super) struct FormMarker {
     cluster: ClusterId,
-    /// The log index at which the entry with the new membership must appear.
+    /// The log index of the new cluster's first entry, which holds the new membership.
     index: Index,
 }
 
@@ -376,8 +377,9 @@ impl FormMarker {
         })
     }
 
-    /// Returns `true` if `log` has the marker's cluster id but lacks the entry with the new
-    /// membership. A marker for a different cluster is outdated, and yields `false`.
+    /// Returns `true` if `tcpffee cluster form` was interrupted: `log` already has the new
+    /// cluster's id, but lacks the entry with the new membership. Returns `false` if the marker is
+    /// left over from a different cluster.
     pub(super) fn is_unfinished(&self, log: &LogInfo) -> bool {
         self.cluster == log.cluster && log.last.index < self.index
     }

@@ -31,12 +31,12 @@ pub struct Config {
     pub settings: Settings,
     /// The limits for the queue of commands that this node proposes.
     pub proposals: ProposalLimits,
-    /// The log growth, in memory or on disk, after which a snapshot is taken. If half the size of
-    /// the last snapshot is more, that amount applies instead. The cost of snapshots is therefore
-    /// proportional to the rate of changes, not to the size of the state.
+    /// The minimum growth of the log, in memory or on disk, after which a snapshot is taken. For a
+    /// large state, the threshold rises to half the size of the last snapshot. The cost of
+    /// snapshots is therefore proportional to the rate of changes, not to the size of the state.
     pub snapshot_after_bytes: usize,
-    /// The configured peers and the supported command version, which this node reports to the
-    /// cluster.
+    /// This node's configured peers and the newest command format that it supports. The node
+    /// reports both to the cluster.
     pub statement: Statement,
     /// The listen addresses, the peers' addresses, and the settings for connections.
     pub network: Network,
@@ -66,8 +66,8 @@ pub struct Network {
 /// The limits for the queue of commands that a node has proposed but not yet sent to the leader.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ProposalLimits {
-    /// The maximum number of queued commands. Commands are queued while [`crate::sessions::WINDOW`]
-    /// earlier commands are in flight.
+    /// The maximum number of commands that wait to be sent. Commands wait, for example, while
+    /// [`crate::sessions::WINDOW`] earlier commands are in flight.
     pub max_waiting: usize,
     /// The maximum total size of the bodies of the queued commands.
     pub max_waiting_bytes: usize,
@@ -90,13 +90,14 @@ pub type MakeMachine = Box<dyn FnMut() -> Box<dyn StateMachine> + Send>;
 /// block.
 pub type Notify = Box<dyn FnMut(NodeEvent) + Send>;
 
-/// The table of a node that has been running standalone. A new cluster can use it as its initial
-/// state.
+/// The stick table of a node that has been running standalone. A new cluster can use it as its
+/// initial state.
 pub struct Seed {
-    /// The number of entries in the table, which helps operators to compare the tables of several
-    /// nodes.
+    /// The number of entries in the node's standalone stick table. It helps operators to choose the
+    /// table that a new cluster starts with.
     pub entries: u64,
-    /// The table's content, in the snapshot format that the state machine restores from.
+    /// The content of the node's standalone stick table, encoded as a snapshot of the state
+    /// machine.
     pub state: Box<dyn SnapshotSource>,
 }
 
@@ -123,7 +124,7 @@ pub enum NodeEvent {
     StoreReplaced {
         /// The id of the store that the cluster has rejected.
         retired: StoreId,
-        /// The node's new store id, start counter and boot number.
+        /// Identifies the node's run on its new, empty store.
         incarnation: Incarnation,
     },
     /// This node and a peer cannot connect until an operator corrects the cause. The event is
@@ -138,8 +139,8 @@ pub enum NodeEvent {
     /// The conflict with this peer is over: the peer has connected, or the conflict has not
     /// recurred for a while.
     ConflictResolved(NodeId),
-    /// Writing the log has failed with this error message. The node no longer votes, leads or
-    /// stores entries.
+    /// The log could not be written, or the store could not be reopened, with this error message.
+    /// The node no longer votes, leads or stores entries.
     DiskFailed(String),
     /// The node has stopped permanently, because its log contradicts another node's log or a
     /// snapshot could not be restored.
@@ -228,8 +229,9 @@ impl Config {
     /// Checks that the largest allowed command, batch of entries and snapshot chunk each fit into
     /// one frame of the peer protocol.
     pub(super) fn check_sizes(&self) -> Result<(), StartError> {
-        /// The room that is kept free in each frame for metadata. The largest metadata is that of a
-        /// snapshot chunk, whose membership can have [`crate::membership::MAX_MEMBERS`] members.
+        /// The space that is reserved in each frame for metadata. A snapshot chunk has the most
+        /// metadata, because it carries a membership of up to [`crate::membership::MAX_MEMBERS`]
+        /// members.
         const RESERVED_BYTES: usize = 128 * 1024;
         let settings = &self.settings;
         let most = MAX_BODY_BYTES - RESERVED_BYTES;

@@ -89,15 +89,15 @@ impl<F: Files> Node<F> {
     }
 
     /// Shows `problem` as a warning about disk space in the node's status, or clears that warning
-    /// if `problem` is `None`. The node keeps running in both cases.
+    /// if `problem` is `None`. Any other problem that the status already shows takes precedence.
     fn report_space(&mut self, problem: Option<String>) {
         match (problem, &self.trouble) {
             (Some(problem), None) => {
                 self.disk.is_low_space_reported = true;
                 self.report_trouble(Trouble::Snapshot(problem));
             }
-            // The warning was already logged. Only update its text in the status, which has the
-            // current numbers.
+            // The warning was already logged. Only update its text in the status, so that the
+            // status shows the current numbers.
             (Some(problem), Some(Trouble::Snapshot(_))) if self.disk.is_low_space_reported => {
                 self.trouble = Some(Trouble::Snapshot(problem));
             }

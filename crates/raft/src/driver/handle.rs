@@ -178,7 +178,8 @@ impl Handle {
         self.send(Request::SetSecrets(secrets));
     }
 
-    /// Sets the configured peers and the command version that this node reports to the cluster.
+    /// Sets the configured peers and the supported command format that this node reports to the
+    /// cluster.
     pub fn set_statement(&self, statement: Statement) {
         self.send(Request::SetStatement(statement));
     }
@@ -189,15 +190,15 @@ impl Handle {
         self.send(Request::TakeSnapshot);
     }
 
-    /// Runs `callback` on the node's thread in the next iteration of its loop, which proves that
-    /// the thread is not stuck. This method returns immediately, and `callback` must not block. If
-    /// the node has stopped, `callback` is dropped without being called.
+    /// Queues `callback` to run on the node's thread in the next iteration of its loop, and returns
+    /// immediately. A watchdog can use this to check that the thread is not stuck. `callback` must
+    /// not block. If the node has stopped, `callback` is dropped without being called.
     pub fn on_turn(&self, callback: Box<dyn FnOnce() + Send>) {
         self.send(Request::Call(callback));
     }
 
-    /// Lets other nodes open [side streams](crate::transport::SideStream) to this node from now on,
-    /// and passes each stream to `handler`.
+    /// From now on, accepts [side streams](crate::transport::SideStream) (the application's own
+    /// byte streams between nodes), and passes each stream to `handler`.
     pub fn accept_side_streams(&self, handler: SideStreamHandler) {
         self.send(Request::AcceptSideStreams(handler));
     }
@@ -212,7 +213,7 @@ impl Handle {
     }
 
     /// Starts transferring leadership to the responsive voter with the longest log. Returns `false`
-    /// if this node is not the leader, or if there is no such voter.
+    /// if this node is not the leader or does not reply, or if there is no such voter.
     pub fn step_down(&self) -> bool {
         self.send_and_wait(Request::StepDown).unwrap_or(false)
     }
@@ -297,7 +298,7 @@ impl Shared {
         let _ = self.requests.send(Request::Stop);
         let thread = self.thread.lock();
         let thread = thread.unwrap_or_else(PoisonError::into_inner).take();
-        // Do not join the node's thread from that thread itself, which happens if it drops the last
+        // Do not let the node's thread join itself. That thread gets here if it drops the last
         // handle.
         let is_other = |thread: &JoinHandle<()>| {
             let current = std::thread::current();

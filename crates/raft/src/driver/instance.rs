@@ -26,10 +26,11 @@ use crate::store::{IdentityFile, Store};
 
 pub(super) struct Instance<F: Files> {
     pub(super) core: Core,
-    /// The identity file and the worker threads of the open store. `None` after the store was
-    /// closed, for example if reopening it has failed.
+    /// The worker threads, and the file with the store's ids and start counter. `None` while the
+    /// store is closed, for example if reopening it has failed.
     open: Option<Open<F>>,
-    /// The id of the new cluster, if a `tcpffee cluster form` was interrupted on this store.
+    /// The id of the cluster that an interrupted `tcpffee cluster form` was creating on this store.
+    /// `None` if no such command was interrupted.
     pub(super) unfinished_form: Option<ClusterId>,
 }
 
@@ -40,7 +41,8 @@ struct Open<F: Files> {
 
 impl<F: Files> Instance<F> {
     /// Opens the store, restores the state machine, and starts the worker threads. If `incarnation`
-    /// is `None`, this counts as a new start of the node; otherwise the given run continues.
+    /// is `None`, begins a new run of the node and increments the store's start counter. Otherwise
+    /// the given run continues.
     ///
     /// Also returns a summary of the store's content, which [`crate::bootstrap`] needs.
     pub(super) fn start(
@@ -74,8 +76,8 @@ impl<F: Files> Instance<F> {
             && is_form_unfinished(files, config, log)?
         {
             unfinished_form = Some(log.cluster);
-            // Discard the founding membership that was read from the log, because it describes the
-            // old cluster and not the new one.
+            // `tcpffee cluster form` was interrupted, so the log still describes the old cluster.
+            // Discard the founding membership that was read from that log.
             *initial = None;
         }
         let incarnation = match incarnation {
@@ -115,7 +117,8 @@ impl<F: Files> Instance<F> {
     }
 
     /// Returns the id of the store's cluster. Returns `None` if the store is closed or its log is
-    /// empty, even if an interrupted cluster creation has left an id.
+    /// empty. (An empty store may still contain the id of a cluster whose creation was
+    /// interrupted.)
     pub(super) fn cluster(&self) -> Option<ClusterId> {
         let cluster = self.open.as_ref()?.identity.get().cluster;
         cluster.filter(|_| !self.core.is_blank())

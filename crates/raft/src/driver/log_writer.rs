@@ -13,8 +13,8 @@ use crate::ids::Index;
 use crate::store::files::Files;
 use crate::store::{Log, StoreError};
 
-/// The log writer stops adding writes to a batch when its entries reach this size. The remaining
-/// writes wait for the next sync.
+/// The log writer stops adding writes to a batch once the batch's entries reach this size. The
+/// remaining writes wait for the next sync.
 const MAX_BATCH_BYTES: usize = 16 * 1024 * 1024;
 
 pub(super) enum LogJob {

@@ -14,20 +14,20 @@
 //! └──────────────┘  └────────────────────┘  └────────────────────┘
 //! ```
 //!
-//! Each Raft group has one thread, the node's thread, that runs the core and the transport. This
-//! thread never waits for the disk, the state machine or another thread, so a slow disk delays
-//! acknowledgements but not heartbeats. Three worker threads do the slow work and report their
-//! results. The module `node` has the event loop; each other module handles one kind of input or
-//! output.
+//! Each Raft group has one thread, the node's thread, that runs the core and the transport. Three
+//! worker threads do the slow work and report their results, so a slow disk delays acknowledgements
+//! but not heartbeats. The node's thread waits for the disk only when it creates or joins a
+//! cluster, replaces its store, or stops. The module `node` has the event loop; each other module
+//! handles one kind of input or output.
 //!
 //! - **Batches.** Each iteration of the loop handles all input that has arrived, and then takes the
 //!   core's output once. The log writer appends all queued writes, and then syncs once.
 //! - **Order.** Each worker runs its jobs in the order of its queue. A snapshot to restore goes
 //!   through the applier's queue, so it stays in order with the entries.
 //! - **Failures.** A failed log write is never retried: the node does not lead, vote or acknowledge
-//!   until it is restarted. While a write hangs, the node does not lead. A panic in any thread ends
-//!   the process. A failed snapshot is retried later.
-//! - **Pauses.** Time in which the process did not run is excluded from all timeouts. All received
+//!   until it is restarted. While a write hangs, the node leads only if it is the only voter. A
+//!   panic in any thread ends the process. A failed snapshot is retried later.
+//! - **Pauses.** Time in which the process did not run is excluded from timeouts. All received
 //!   messages are read before a peer is considered to have timed out.
 //! - **Limits.** The queue of proposals is bounded, the core's settings bound its output, and the
 //!   transport bounds incoming messages. Only the queue of control requests from the application is
@@ -40,9 +40,9 @@ mod bootstrap; // creates or joins a cluster
 mod disk; // detects a disk that hangs or is nearly full
 mod handle; // the application's interface: proposals, requests and status
 mod output; // carries out the core's output
-mod peers; // handles messages from peers, and conflicts with peers
+mod peers; // handles messages from peers, and connections that fail from misconfiguration
 mod proposals; // passes commands to the leader, and their results back
-mod snapshots; // schedules snapshots, and has the thread that writes and reads them
+mod snapshots; // schedules snapshots, and writes and reads them on a worker thread
 mod status; // the node's status, for statistics and operators
 
 mod applier; // the thread that applies committed entries

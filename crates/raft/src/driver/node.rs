@@ -41,7 +41,7 @@ const WAKER: Token = Token(0);
 /// The first mio token that the transport may use for its sockets.
 const FIRST_TRANSPORT_TOKEN: usize = 1;
 
-/// The number of heartbeat intervals after which an unanswered proposal is resent.
+/// The number of heartbeat intervals after which an unanswered proposal is first resent.
 const RESEND_HEARTBEATS: u64 = 10;
 
 /// The longest time that the node's thread waits for events before it runs its loop again.
@@ -51,8 +51,9 @@ const MAX_SLEEP_MS: u64 = 100;
 /// to have been paused: the process or machine was suspended, or got no CPU time.
 const PAUSE_THRESHOLD_MS: u64 = 150;
 
-/// The part of a detected pause that still counts towards timeouts. Without it, no timeout would
-/// ever expire on a node that is late in every iteration of its loop.
+/// The part of a detected pause of the node's thread that still counts towards timeouts. If pauses
+/// were excluded entirely, no timeout would ever expire on a node whose every loop iteration looks
+/// like a pause.
 const COUNTED_PAUSE_MS: u64 = 50;
 
 /// A pause of the node's thread is logged as a warning if it lasts at least this long.
@@ -70,8 +71,8 @@ pub(super) struct Node<F: Files> {
     pub(super) config: Config,
     pub(super) make_machine: MakeMachine,
     pub(super) notify: Notify,
-    /// The table that the node had in standalone mode, which a new cluster may start with. `None`
-    /// once the node belongs to a cluster.
+    /// The stick table that the node had in standalone mode, which a new cluster may start with.
+    /// `None` once the node has created or joined a cluster.
     pub(super) seed: Option<Seed>,
     poll: Poll,
     pub(super) waker: Arc<LoopWaker>,
@@ -86,7 +87,8 @@ pub(super) struct Node<F: Files> {
     /// The id of the cluster whose leader has just added this node. It is kept here until it has
     /// been written to the store.
     pub(super) joining: Option<ClusterId>,
-    /// When `bootstrap` was last updated with the end of the log and the current leader.
+    /// When the `bootstrap` state machine was last given the log's last position and the current
+    /// leader.
     pub(super) log_reported_at: NodeTime,
     pub(super) lease: LeaseWriter,
     pub(super) client: Client,
@@ -111,8 +113,8 @@ pub(super) struct Node<F: Files> {
     pub(super) status: Arc<Mutex<Option<Status>>>,
     pub(super) status_at: NodeTime,
     /// Whether the role, the leader or the applied index has changed since the status was
-    /// published. If so, the thread wakes up to publish the status. Other changes wait until the
-    /// loop runs anyway.
+    /// published. If so, the thread shortens its sleep to publish the status soon. Other changes
+    /// are published when the thread next wakes up.
     pub(super) is_status_old: bool,
     progress: Option<(Role, Option<NodeId>, Index)>,
     pub(super) now: NodeTime,
@@ -130,10 +132,12 @@ enum Stopping {
 }
 
 /// Starts a node: opens its store, restores its state machine, listens for peers, and spawns its
-/// threads. `seed` is the node's table from standalone mode, which a new cluster may start with.
+/// threads. `seed` is the node's stick table from standalone mode, which a new cluster may start
+/// with.
 ///
 /// # Errors
-/// Fails if the store or its snapshot cannot be used, or if a listen address is not available.
+/// Fails if the store or its snapshot cannot be used, if a listen address is not available, or for
+/// another reason in [`StartError`].
 pub fn start<F: Files>(
     files: F,
     config: Config,
@@ -145,8 +149,8 @@ pub fn start<F: Files>(
     start_with_lease(files, config, lease, make_machine, seed, notify)
 }
 
-/// Starts a node like [`start`], but with a lease that the caller has created. This lets the caller
-/// hand out lease readers before the node starts.
+/// Starts a node like [`start`], but publishes the node's lease for local reads through the
+/// caller's `lease`. The caller can therefore create lease readers before the node starts.
 ///
 /// # Errors
 /// Fails in the same cases as [`start`].
@@ -325,9 +329,9 @@ impl<F: Files> Node<F> {
         }
     }
 
-    /// Updates `self.now` from the clock. If this thread was paused, extends all timeouts by the
-    /// pause, so that peers and the disk are not blamed for it. Also reads the messages that
-    /// arrived during the pause.
+    /// Updates `self.now` from the clock. If this thread was paused, extends the timeouts by the
+    /// length of the pause, so that peers and the disk do not time out because of it. Also reads
+    /// the messages that arrived during the pause.
     fn update_time(&mut self, events: &mut Events) {
         let now = boot_time();
         let passed_ms = now.since(self.now);

@@ -14,8 +14,8 @@ use crate::store::files::Files;
 
 impl<F: Files> Node<F> {
     /// Carries out one batch of the core's output. Messages to peers are sent before any worker
-    /// gets a job, because the peers can start their own disk writes only when the messages arrive,
-    /// and a woken worker would compete with sending for the CPU.
+    /// gets a job. Peers can start their own disk writes only when the messages arrive, and a woken
+    /// worker would compete with this thread for the CPU.
     pub(super) fn carry_out(&mut self, output: Output) {
         let Output {
             messages,

@@ -70,8 +70,8 @@ pub enum Conflict {
     NotAPeer,
 }
 
-/// The current reason why each rejected peer cannot connect, with the time at which that rejection
-/// last occurred.
+/// For each peer that cannot connect because of a misconfiguration: the reason, and when a
+/// connection last failed for that reason.
 #[derive(Debug, Default)]
 pub(super) struct Conflicts(BTreeMap<NodeId, (Conflict, NodeTime)>);
 
@@ -111,8 +111,9 @@ impl<F: Files> Node<F> {
                         Some(cluster) => self.peer_clusters.insert(peer, cluster),
                         None => self.peer_clusters.remove(&peer),
                     };
-                    // A successful connection ends the conflict with this peer, unless two nodes
-                    // use the peer's id. That conflict persists while one of the two is connected.
+                    // A successful connection clears the peer's recorded misconfiguration. The
+                    // exception is two nodes that use the same id, because one of the two can still
+                    // connect.
                     if self.conflicts.get(peer) != Some(&Conflict::DuplicatePeer) {
                         self.end_conflict(peer);
                     }
@@ -127,7 +128,7 @@ impl<F: Files> Node<F> {
                     self.bootstrap.peer_down(peer);
                     self.instance.core.unreachable(peer);
                 }
-                // The connection for proposals was opened or closed. Make the client resend its
+                // The connection for proposals was opened or closed. Resend this node's unanswered
                 // commands, because commands on the old connection may be lost.
                 TransportEvent::PeerUp {
                     peer,
@@ -149,9 +150,9 @@ impl<F: Files> Node<F> {
         }
     }
 
-    /// Passes a Raft message to the core. A node that has no cluster yet accepts messages only from
-    /// peers whose cluster it may join, because such a message can make it a member of that
-    /// cluster.
+    /// Passes a Raft message to the core. A leader's message can make a node without a cluster join
+    /// the leader's cluster. Such a node therefore drops the message unless `bootstrap` allows
+    /// joining the sender's cluster.
     fn receive_message(&mut self, envelope: Envelope) {
         let mut cluster = None;
         if self.cluster.is_none() {
@@ -169,8 +170,8 @@ impl<F: Files> Node<F> {
         }
     }
 
-    /// Handles a handshake in which this node or `peer` has rejected the other, and reports a
-    /// conflict if an operator must act.
+    /// Handles a handshake in which this node or `peer` has rejected the other. If an operator must
+    /// correct the cause, reports it as a [`Conflict`].
     fn connection_rejected(&mut self, peer: NodeId, error: &ProtocolError) {
         if let ProtocolError::PeerRejected(reason) | ProtocolError::RejectedByPeer(reason) = error
             && let Rejection::Cluster { found, expected } = reason
@@ -259,11 +260,12 @@ impl<F: Files> Node<F> {
         }
     }
 
-    /// Clears the conflicts that have not recurred for a while, for example because the peer was
-    /// removed from the configuration.
+    /// Clears each conflict (a misconfiguration that blocks a peer's connections) that has not
+    /// recurred for a while, for example because the peer was removed from the configuration.
     pub(super) fn end_old_conflicts(&mut self) {
         let limits = self.config.network.limits;
-        // A conflict expires after the time that two connection attempts can take.
+        // Clear a conflict once it has not recurred for as long as two connection attempts can
+        // take.
         let lasting_ms = 2 * (limits.reconnect_max_ms + limits.handshake_ms);
         let conflicts = self.conflicts.0.iter();
         let old = conflicts.filter(|(_, (_, last))| self.now.since(*last) > lasting_ms);
@@ -279,9 +281,11 @@ impl<F: Files> Node<F> {
     }
 
     /// Marks this node as removed from the cluster if most other voters reject it as an unknown
-    /// peer. A node that was removed while it was offline cannot connect any more, so no leader can
-    /// notify it. Voters that are missing from this node's own configuration, such as its
-    /// replacement, are ignored, because this node never contacts them.
+    /// peer. This covers a node that was removed while it was offline: it cannot connect any more,
+    /// so no leader can notify it.
+    ///
+    /// Only voters in this node's own configuration are counted. The node never contacts other
+    /// voters, such as the node that replaces it.
     fn check_removal(&mut self) {
         let own = self.config.node;
         let membership = self.instance.core.membership();

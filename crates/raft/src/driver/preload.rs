@@ -11,8 +11,8 @@ use crate::ids::{NodeId, StoreId};
 use crate::machine::StateMachine;
 use crate::store;
 
-/// A state machine that was loaded before the node starts. It contains all entries that were
-/// committed in the store at the time of loading.
+/// A state machine that was loaded from disk before the node starts. It has applied all entries
+/// that the store then recorded as committed.
 pub struct Preloaded {
     store: StoreId,
     applier: Applier,

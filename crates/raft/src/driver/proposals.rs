@@ -16,7 +16,8 @@ use crate::wire::proposal::{ProposalOutcome, ProposalReply, ProposalRequest};
 /// queue.
 const MAX_PER_TURN: usize = 4096;
 
-/// A message with proposals for the leader takes no more commands once it has reached this size.
+/// The size at which a message with proposals for the leader is considered full. Further commands
+/// go into the next message.
 const BATCH_BYTES: usize = 1024 * 1024;
 
 /// Identifies the proposer to which the leader must return a command's result.
@@ -24,7 +25,7 @@ const BATCH_BYTES: usize = 1024 * 1024;
 pub(super) enum Requester {
     /// The command was proposed on this node.
     Local {
-        /// The command's sequence number in this node's proposal client.
+        /// The command's sequence number among this node's own proposals.
         sequence: u64,
     },
     /// The command was forwarded by another node.
@@ -37,8 +38,8 @@ pub(super) enum Requester {
 }
 
 impl<F: Files> Node<F> {
-    /// Moves the commands that [`super::Handle::propose`] has queued into this node's proposal
-    /// client.
+    /// Moves the commands that [`super::Handle::propose`] has queued to `self.client`, which sends
+    /// them to the leader and resends them if needed.
     pub(super) fn accept_proposals(&mut self) {
         for _ in 0..MAX_PER_TURN {
             let Ok(proposal) = self.proposals.try_recv() else {
@@ -76,8 +77,8 @@ impl<F: Files> Node<F> {
         }
     }
 
-    /// Points the proposal client at the leader that the core currently follows. This overrides any
-    /// redirect from a peer, which may have named an outdated leader.
+    /// Directs this node's proposals to the leader that the core currently follows. This overrides
+    /// any redirect from a peer, which may have named an outdated leader.
     pub(super) fn route_to_leader(&mut self) {
         self.client.set_leader(match self.instance.core.leader() {
             Some(id) if id == self.config.node => Leader::ThisNode,
@@ -103,8 +104,8 @@ impl<F: Files> Node<F> {
             let sequences: Vec<u64> = batch.iter().map(|one| one.id).collect();
             has_room = has_room && self.transport.propose(peer, batch).is_ok();
             if !has_room {
-                // The leader is not connected, or the send buffer is full. Make the client retry
-                // these commands later.
+                // The leader is not connected, or the send buffer is full. Treat these commands as
+                // refused for now, so that they are retried later.
                 for sequence in sequences {
                     let (route, later) = (Leader::Peer(peer), Reply::Refused(RefusalCode::Later));
                     self.client.replied(route, sequence, later, self.now);
@@ -189,7 +190,7 @@ impl<F: Files> Node<F> {
         }
     }
 
-    /// Passes a peer's replies to this node's proposals on to the proposal client.
+    /// Handles the replies that the peer `from` has sent to this node's own proposals.
     pub(super) fn receive_replies(&mut self, from: NodeId, replies: Vec<ProposalReply>) {
         // If the peer replies "not leader" without naming a leader, fall back to the leader that
         // this node follows.

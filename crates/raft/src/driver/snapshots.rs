@@ -26,10 +26,10 @@ use crate::store::{SnapshotWriter, Snapshots, StoreError};
 /// How long the node waits after a failed snapshot before it tries again.
 const RETRY_MS: u64 = 10_000;
 
-/// While a follower is receiving a snapshot, the next snapshot is postponed until the log has grown
-/// by this multiple of the usual amount. The next snapshot would compact entries that the follower
-/// still needs. A log at half of its size limit is never kept waiting, because a full log rejects
-/// all proposals.
+/// The factor by which the leader may postpone its next snapshot while a follower is still
+/// receiving the current one. The next snapshot would compact entries that the follower needs, so
+/// the log may grow by this multiple of the usual amount. There is no postponing once the log is
+/// half full, because a full log rejects all proposals.
 const MAX_DELAY_FACTOR: usize = 4;
 
 /// The state from which the node decides when to take its next snapshot.
@@ -37,7 +37,8 @@ const MAX_DELAY_FACTOR: usize = 4;
 pub(super) struct SnapshotSchedule {
     /// The number of bytes written to the log on disk since the store was opened.
     log_bytes: u64,
-    /// The value of `log_bytes` when the last snapshot was started.
+    /// The total bytes written to the log on disk (`log_bytes`) at the time when the last snapshot
+    /// was started.
     log_bytes_at_snapshot: u64,
     /// Whether a snapshot must be taken as soon as possible, even if the log has grown little.
     pub(super) is_requested: bool,
@@ -175,7 +176,7 @@ impl<F: Files> Node<F> {
 pub(super) enum SnapshotJob {
     /// Writes this captured state to disk as a new snapshot.
     Take(Box<CapturedState>),
-    /// Writes a snapshot chunk that was received from the leader to disk.
+    /// Stores a snapshot chunk from the leader on disk.
     Store(ChunkWrite),
     /// Reads a snapshot chunk that will be sent to a follower.
     Read(ChunkRead),
@@ -235,8 +236,8 @@ pub(super) fn run<F: Files>(
 }
 
 impl<F: Files> SnapshotThread<'_, F> {
-    /// Returns the next job, and blocks until there is a job. While a snapshot is being written,
-    /// returns `None` instead of blocking, so that writing can continue.
+    /// Returns the next job, blocking until one arrives. While a snapshot is being written, returns
+    /// `None` instead of blocking, so that writing can continue.
     fn next(&self, jobs: &Receiver<SnapshotJob>) -> Result<Option<SnapshotJob>, Closed> {
         if self.writing.is_none() {
             return jobs.recv().map(Some).map_err(|_| Closed);

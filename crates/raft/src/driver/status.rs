@@ -18,7 +18,7 @@ use crate::transport::PeerStatus;
 pub struct Status {
     /// This node's id.
     pub node: NodeId,
-    /// Identifies the current run of this node: its store id, start counter and boot number.
+    /// Identifies the current run of this node. It changes at every restart.
     pub incarnation: Incarnation,
     /// The id of this node's cluster. `None` until the node has created or joined a cluster.
     pub cluster: Option<ClusterId>,
@@ -46,15 +46,16 @@ pub struct Status {
     pub time: LogTime,
     /// The newest version of the command format that all members support.
     pub version: u16,
-    /// The newest command version that each member supports. Members that have not reported a
-    /// version are missing.
+    /// The newest version of the command format that each member supports. Members that have not
+    /// reported a version are missing.
     pub versions: BTreeMap<NodeId, u16>,
     /// The last log index that this node's newest snapshot includes. `None` if the node has no
     /// snapshot.
     pub snapshot: Option<Index>,
     /// The size of this node's newest snapshot. `None` if the node has no snapshot.
     pub snapshot_bytes: Option<u64>,
-    /// When this node's lease ends, by its own clock. `None` if the node has no valid lease.
+    /// When this node's lease for local reads ends, by the node's own clock. `None` if the node has
+    /// no valid lease.
     pub lease_until: Option<NodeTime>,
     /// The ids of the cluster's voters, in ascending order.
     pub voters: Vec<NodeId>,
@@ -65,8 +66,8 @@ pub struct Status {
     /// The state of the connections to each configured peer.
     pub peers: Vec<PeerStatus>,
     /// The peers that cannot connect to this node because of a misconfiguration, each with the
-    /// reason. The node must not serve clients while the shared settings differ, a peer belongs to
-    /// another cluster, or another node uses this node's id.
+    /// reason. The node must not serve clients while any reason is [`Conflict::SharedSettings`],
+    /// [`Conflict::Cluster`] or [`Conflict::DuplicateId`].
     pub conflicts: BTreeMap<NodeId, Conflict>,
     /// The problem that currently keeps this node from working normally, if there is any.
     pub trouble: Option<Trouble>,
@@ -84,15 +85,15 @@ pub struct Status {
 /// A problem that keeps a node from working normally in its cluster, or soon will.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Trouble {
-    /// Writing the log has failed with this error message. The node does not lead, vote or
-    /// acknowledge entries until it is restarted.
+    /// The log could not be written, or the store could not be reopened, with this error message.
+    /// The node does not lead, vote or acknowledge entries until it is restarted.
     #[error(
         "the log cannot be written: {0}; this node no longer votes, leads or stores changes: \
          repair the disk, then restart tcpffee"
     )]
     Disk(String),
-    /// A write to the log hangs. Until the write finishes, the node neither leads nor starts
-    /// elections.
+    /// A write to the log hangs. Until the write finishes, the node starts no election, and gives
+    /// up leadership if there is another voter.
     #[error("the disk hangs while writing the log: this node takes no part until it responds")]
     DiskHangs,
     /// The node has stopped permanently, because its log contradicts another node's log or a
@@ -200,7 +201,7 @@ impl<F: Files> Node<F> {
         }
     }
 
-    /// Logs a problem as an error, and shows it in the status until it is cleared.
+    /// Logs a problem as an error, and shows it in the status in place of any earlier problem.
     pub(super) fn report_trouble(&mut self, trouble: Trouble) {
         log::error!("raft {}: {trouble}", self.config.group);
         // If the core has stopped, fail all of this node's proposals. A stopped core no longer
@@ -225,8 +226,8 @@ impl<F: Files> Node<F> {
         self.notify(NodeEvent::DiskFailed(error));
     }
 
-    /// Ends the lease, and reports that the core has stopped permanently because of the problem
-    /// `what` at position `at`.
+    /// Reports that the core has stopped permanently because of the problem `what` at position
+    /// `at`. Also ends the lease for local reads.
     pub(super) fn halted(&mut self, at: Position, what: String) {
         self.lease.end();
         self.report_trouble(Trouble::Halted {

@@ -10,7 +10,7 @@ use crate::ids::{ClusterId, NodeTime};
 
 /// Returns the milliseconds since the machine booted (`CLOCK_BOOTTIME`). This clock cannot be set.
 /// It keeps running while the process is stopped or the machine is suspended, so a pause never
-/// extends a lease.
+/// extends a lease for local reads.
 pub fn boot_time() -> NodeTime {
     let time = clock_gettime(ClockId::Boottime);
     NodeTime(time.tv_sec.unsigned_abs() * 1000 + time.tv_nsec.unsigned_abs() / 1_000_000)

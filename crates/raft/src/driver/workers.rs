@@ -2,8 +2,8 @@
 //! they send to the node's thread.
 //!
 //! The job queues are unbounded, because the core's settings already limit how much is uncommitted,
-//! in flight or unapplied. A worker blocks if the queue of reports is full. The node's thread never
-//! waits for a worker.
+//! in flight or unapplied. A worker blocks if the queue of reports is full. The node's thread waits
+//! for the workers only when it stops them.
 
 use std::io;
 use std::sync::{Arc, mpsc};
@@ -29,9 +29,9 @@ use crate::store::{Log, Snapshots, StoreError};
 /// blocks while the queue is full.
 const MAX_QUEUED_REPORTS: usize = 1024;
 
-/// The worker threads and their queues. The log writer and the applier get many small jobs, and use
-/// `std::sync::mpsc`. A crossbeam channel spins and yields before each sleep, which costs more than
-/// such a job.
+/// The worker threads and their queues. The log writer and the applier get many small jobs, so
+/// their queues are `std::sync::mpsc` channels. A crossbeam channel spins and yields before each
+/// sleep, which would cost more than such a job.
 pub(super) struct Workers {
     pub(super) log_writer: mpsc::Sender<LogJob>,
     pub(super) applier: mpsc::Sender<ApplierJob>,
@@ -50,8 +50,8 @@ pub(super) enum WorkerReport {
     },
     /// Appending to the log or syncing it has failed. The log accepts no further writes.
     WriteFailed(StoreError),
-    /// The result of creating the next log segment in advance. After a failure, the log writer
-    /// tries again when it needs the segment.
+    /// The result of creating the next log segment in advance. After a failure, creation is tried
+    /// again, at the latest when the segment is needed.
     SegmentPrepared(Result<(), StoreError>),
     /// The state machine has applied all entries up to the index `upto`.
     Applied {
@@ -77,7 +77,8 @@ pub(super) enum WorkerReport {
     },
     /// A snapshot chunk from the leader could not be written to disk.
     ChunkNotStored { snapshot: Position, error: String },
-    /// A snapshot chunk for a follower was read from disk: the request, and the chunk's bytes.
+    /// A snapshot chunk for a follower was read from disk. Holds the original request and the
+    /// chunk's bytes.
     ChunkRead(ChunkRead, Bytes),
     /// A snapshot chunk for a follower could not be read from disk.
     ChunkNotRead { snapshot: Position, error: String },

@@ -185,8 +185,8 @@ impl StoreError {
     }
 }
 
-/// Returns the advice for an operator whose file at `path` is lost or damaged: move its folder
-/// away.
+/// Returns the advice to show to an operator if the file at `path` is lost or damaged. The advice
+/// is to move the file's folder away.
 fn recovery_advice(path: &Path) -> String {
     let folder = path.parent().unwrap_or(path);
     format!(

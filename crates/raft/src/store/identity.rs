@@ -50,8 +50,8 @@ pub(super) fn read<F: Files>(
 }
 
 impl<F: Files> IdentityFile<F> {
-    /// Creates the handle without touching the disk. `identity` must be the file's current content,
-    /// or be written next with [`IdentityFile::replace`].
+    /// Creates the handle without touching the disk. If `identity` is not the file's current
+    /// content, the caller must next write it with [`IdentityFile::replace`].
     pub(super) fn new(folder: StoreFolder<F>, identity: Identity) -> IdentityFile<F> {
         IdentityFile { folder, identity }
     }
@@ -85,8 +85,8 @@ impl<F: Files> IdentityFile<F> {
     }
 
     /// Overwrites the identity file in place, which needs no free space. This lets a node start on
-    /// a full disk, because the log's space is already allocated. The write is atomic, because the
-    /// file keeps its length and fits into one sector.
+    /// a full disk (the log's space is already allocated). The write is atomic, because the file
+    /// keeps its length and fits into one sector.
     fn overwrite(&mut self, identity: Identity) -> Result<Identity, StoreError> {
         let path = path(&self.folder.path);
         let write = || {
@@ -99,9 +99,8 @@ impl<F: Files> IdentityFile<F> {
         Ok(identity)
     }
 
-    /// Writes a new cluster id to the identity file, replacing any earlier id. The caller
-    /// (`bootstrap`) must have checked that this is allowed, for example because the log has no
-    /// data of the earlier cluster.
+    /// Writes a new cluster id to the identity file, replacing any earlier id. The caller must have
+    /// checked that the node may change clusters, for example because its log is still empty.
     ///
     /// # Errors
     /// Fails if the file cannot be written.

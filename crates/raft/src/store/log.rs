@@ -15,8 +15,8 @@ use crate::ids::{Index, Position};
 
 /// The write-ahead log on disk, which a single thread writes.
 ///
-/// After an error in [`Log::append`], [`Log::sync`] or [`Log::compact`], the content on disk is
-/// unknown, so all later calls fail too.
+/// After a failed write or sync, the content on disk is unknown, so all later attempts to change
+/// the log fail too.
 pub struct Log<F: Files> {
     folder: StoreFolder<F>,
     segment_bytes: u64,
@@ -35,7 +35,8 @@ pub struct Log<F: Files> {
     error: Option<String>,
 }
 
-/// The hard state and the position of the last entry, as of the last record in the log.
+/// The term, vote and commit index, and the position of the last entry, after all records in the
+/// log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) struct LogEnd {
     pub(super) hard_state: HardState,
@@ -51,16 +52,16 @@ pub(super) struct OpenSegment<H> {
     pub(super) end: u64,
     /// The checksum of the last record, which the next record's checksum builds on.
     pub(super) checksum: u32,
-    /// The highest entry index in this segment, or 0 if a snapshot has replaced the log since.
-    /// Compaction uses it to decide when the segment can be deleted.
+    /// The highest index of any entry in this segment. It is reset to 0 when a snapshot replaces
+    /// the whole log. Compaction uses it to decide when the segment can be deleted.
     pub(super) highest: Index,
 }
 
 /// An older log segment, to which nothing more is appended.
 pub(super) struct FullSegment {
     pub(super) sequence: u64,
-    /// The highest entry index in this segment, or 0 if a snapshot has replaced the log since.
-    /// Compaction deletes the segment once the log starts after this index.
+    /// The highest index of any entry in this segment. It is reset to 0 when a snapshot replaces
+    /// the whole log. Compaction deletes the segment once the log starts after this index.
     pub(super) highest: Index,
 }
 
@@ -71,8 +72,8 @@ enum NextSegment<H> {
     Missing,
     /// The next segment's file is allocated, but its header has not been written yet.
     Created { file: H, capacity: u64 },
-    /// Creating the next segment in advance has failed. It is tried again when the segment is
-    /// needed.
+    /// Creating the next segment in advance has failed. It is tried again at the latest when the
+    /// segment is needed.
     Failed,
 }
 
@@ -152,13 +153,13 @@ impl<F: Files> Log<F> {
         self.close_on_error(Log::sync_current)
     }
 
-    /// Creates the next segment file once the current segment is half full, so that no append has
-    /// to wait for that. Call this after reporting a finished sync, so that the report is not
-    /// delayed.
+    /// Creates the next segment file in advance if the current segment is more than half full, so
+    /// that no append has to wait for its creation. This can be slow, so report any finished sync
+    /// first.
     ///
     /// # Errors
-    /// Fails if the file cannot be created, but only once per segment. No data is lost: creating
-    /// the file is tried again when the segment is needed.
+    /// Fails if the file cannot be created. Later calls then do nothing until the next segment is
+    /// needed, when creating it is tried again. No data is lost.
     pub fn prepare(&mut self) -> Result<(), StoreError> {
         self.check_open()?;
         let is_half_full = self.current.end > self.current.capacity / 2;
@@ -270,7 +271,8 @@ impl<F: Files> Log<F> {
     /// Encodes a record into the write buffer. If the record does not fit into the current segment,
     /// switches to the next segment first.
     fn put(&mut self, record: NewRecord<'_>) -> Result<(), StoreError> {
-        // Start a new batch with a sync mark. If even the mark does not fit, the segment is full.
+        // Start a new batch with a sync mark, which records how much of the segment is already on
+        // disk. If even the mark does not fit, the segment is full.
         let has_mark = !self.buffer.is_empty() || self.put_mark();
         let (start, checksum) = (self.buffer.len(), self.current.checksum);
         record.put(&mut self.buffer, &mut self.current.checksum);

@@ -22,9 +22,8 @@
 //!   anything is appended.
 //! - **Damage is never mistaken for a torn write.** Each batch starts with a sync mark, which
 //!   records how much of the log was already on disk. Damage before that offset stops the node.
-//!   Damage after that offset is the result of a crash and is cut off, because no other node relies
-//!   on that data. Each segment's header records the file's size, so later truncation is detected
-//!   too.
+//!   Damage after the last such offset is treated as a write that a crash has interrupted, and is
+//!   cut off. Each segment's header records the file's size, so later truncation is detected too.
 //! - **Files of older releases can be opened.** Segments of version 1 do not record their size.
 //!   Such a segment is read and appended to. The next segment has version 2, which older releases
 //!   reject.
@@ -72,8 +71,9 @@ pub(crate) use inspect::open_dry_run;
 pub use log::Log;
 pub use snapshots::{SnapshotReader, SnapshotWriter, Snapshots};
 
-/// The maximum number of rejected stores that are kept in `set-aside-<number>` folders. At this
-/// limit, setting another store aside fails until an operator deletes some.
+/// The maximum number of `set-aside-<number>` folders, which keep old stores (data directories)
+/// that the cluster has rejected. At this limit, setting another store aside fails until an
+/// operator deletes some.
 const MAX_SET_ASIDE: u32 = 1000;
 
 /// The smallest allowed size of a log segment file.
@@ -181,8 +181,8 @@ fn open_log<F: Files>(
         .segment_bytes
         .clamp(MIN_SEGMENT_BYTES, segment::MAX_SEGMENT_BYTES);
     let snapshot = snapshots::newest_meta(folder)?;
-    // The first segment is created before the first start is counted. A store that has been started
-    // or has a snapshot must therefore have a log.
+    // A store must have a log if a node has ever started on it, or if it has a snapshot. The first
+    // segment is always created before the start counter is incremented.
     let was_used = identity.start > 0 || snapshot.is_some();
     let Some((mut log, replayed)) = recovery::recover(folder, segment_bytes, was_used)? else {
         if was_used {
@@ -202,8 +202,8 @@ fn open_log<F: Files>(
         entries: Vec::new(),
     };
     if write.reset.is_some() || write.hard_state.is_some() {
-        // Write the corrections that recovery has made to the log, so that the next start reads the
-        // same state.
+        // Append recovery's corrections to the log on disk, so that the next start reads the same
+        // state.
         log.append(&[write])?;
         log.sync()?;
     }

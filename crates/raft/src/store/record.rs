@@ -36,7 +36,8 @@ pub(super) enum Record {
     Entry(Entry),
 }
 
-/// A record to be appended to the log. Sync marks are not included; [`SyncMark`] encodes them.
+/// A record to be appended to the log. [`SyncMark`] records have their own encoder, and so have no
+/// variant here.
 #[derive(Clone, Copy)]
 pub(super) enum NewRecord<'a> {
     HardState(&'a HardState),
@@ -94,8 +95,8 @@ pub(super) struct SyncMark {
     pub(super) sequence: u64,
     /// The mark's own byte offset in its segment.
     pub(super) offset: u64,
-    /// The sequence number of the segment that `synced_offset` refers to. When the mark was
-    /// written, everything before that offset was on disk.
+    /// The sequence number of the segment that was on disk up to `synced_offset` when this mark was
+    /// written.
     pub(super) synced_sequence: u64,
     pub(super) synced_offset: u64,
 }
@@ -201,9 +202,9 @@ pub(super) fn read(
     }))
 }
 
-/// Scans a segment from `start` for intact [`SyncMark`] records, skipping over damaged bytes.
-/// Returns the highest offset that any of these marks reports as synced, or `None` if there is no
-/// mark.
+/// Scans a segment from `start` for intact [`SyncMark`] records, skipping over damaged bytes. Each
+/// mark records up to which offset the segment was already on disk. Returns the highest such
+/// offset, or `None` if there is no mark.
 pub(super) fn synced_by_marks(
     bytes: &Bytes,
     start: usize,

@@ -1,10 +1,11 @@
 //! Reads the log's segments at startup, and repairs what a crash has left.
 //!
 //! Each segment except the last must have valid records up to the offset that the next segment's
-//! header records. The last segment ends at its first invalid record. If a later sync mark shows
-//! that this offset had already been synced, the log is damaged. Otherwise the remaining bytes are
-//! a torn write, and are zeroed. A last segment that is shorter than its header specifies is also
-//! damaged, unless the log ends before the point of truncation.
+//! header records. The last segment ends at its first invalid record. Each batch of records starts
+//! with a sync mark, which states how much was already on disk. If a later mark shows that the
+//! invalid record had been synced, the log is damaged. Otherwise the remaining bytes are a torn
+//! write, and are zeroed. A last segment that is shorter than its header specifies is also damaged,
+//! unless the log ends before the point of truncation.
 
 use std::io;
 use std::path::PathBuf;
@@ -23,8 +24,8 @@ use super::{MIN_SEGMENT_BYTES, record};
 const ZEROED_BYTES: usize = 1024 * 1024;
 
 /// Reads all segments, and opens the log for appending. Returns `None` if no segment with a header
-/// exists. If `was_used` is set, the store must have a log, so a single empty segment is reported
-/// as damage.
+/// exists. `was_used` means that the store is known to have had a log; if its only segment is then
+/// empty, that is reported as damage.
 pub(super) fn recover<F: Files>(
     folder: &StoreFolder<F>,
     segment_bytes: u64,
@@ -95,8 +96,9 @@ fn find_last<F: Files>(
     };
     let before = Segment::read(folder, before)?;
     if newest.is_short() && before.header.capacity.is_some() {
-        // Report the short, empty file as damage. A release that records the size in its headers
-        // never creates short files, so this file was truncated and may have held entries.
+        // Report the short, empty file as damage. The previous segment was written by a release
+        // that always creates segments at full size, so this file was truncated and may have held
+        // entries.
         return Err(newest.damaged(0, Damage::Emptied));
     }
     newest.remove(folder)?;
@@ -143,7 +145,7 @@ impl<H: OpenFile> SegmentFile<H> {
     }
 
     /// Returns whether the segment was created in advance but never used: it has no valid header,
-    /// and only zeros after the header's place. A used segment always has a header, because the
+    /// and the rest of the file is all zeros. A used segment always has a header, because the
     /// header is synced before any record is written.
     fn is_unused(&self) -> bool {
         if self.is_short() {
@@ -248,8 +250,9 @@ impl<H: OpenFile> Segment<H> {
         let length = bytes.len() as u64;
         let capacity = self.header.capacity.unwrap_or(length).max(length);
         if length < capacity {
-            // The file was truncated. Accept that only if a record header's worth of zeros follows
-            // the last record, which proves that the log ended before the cut.
+            // The file was truncated. Accept that only if the last record is followed by nothing
+            // but zeros, at least as many as a record header has bytes. This proves that no record
+            // was cut off.
             let ended_before = rest.len() >= record::HEADER_BYTES && left == 0;
             if !ended_before {
                 return Err(content.damaged(length, Damage::Truncated));
@@ -260,9 +263,9 @@ impl<H: OpenFile> Segment<H> {
                 content.path.display()
             );
         }
-        // Rewrite and sync everything that no sync mark reports as synced; without any mark, that
-        // includes the header. An earlier process may have failed to sync these bytes, and after a
-        // failed sync the kernel still returns such data but never writes it to disk.
+        // Rewrite and sync all data that is not known to be on disk, including the header if the
+        // segment has no sync mark. An earlier process may have failed to sync this data. After a
+        // failed sync, the kernel still returns the data on reads, but never writes it to disk.
         let unsynced = stop.synced.unwrap_or(0).min(stop.offset);
         let repair = || {
             content

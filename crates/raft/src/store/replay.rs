@@ -21,8 +21,8 @@ pub(super) struct Replay {
     pub(super) full: VecDeque<FullSegment>,
     /// The sequence number of the segment that is being replayed. `None` before the first segment.
     sequence: Option<u64>,
-    /// The highest entry index in the segment that is being replayed, or 0 if a snapshot has
-    /// replaced the log since.
+    /// The highest index of any entry in the segment that is being replayed. It is reset to 0 when
+    /// a snapshot replaces the whole log.
     pub(super) highest: Index,
     pub(super) end: LogEnd,
     entries: Vec<Entry>,
@@ -34,8 +34,9 @@ pub(super) struct Replay {
 #[derive(Clone, Copy, Default)]
 struct EntryBefore {
     index: Index,
-    /// The entry's term. `None` if it is unknown, because later records have overwritten the log
-    /// from an index before the oldest remaining segment.
+    /// The term of the entry before the first replayed entry. `None` if it is unknown. That happens
+    /// if a new leader has overwritten the log from an index that lay in an already deleted
+    /// segment.
     term: Option<Term>,
 }
 
@@ -43,8 +44,8 @@ struct EntryBefore {
 pub(super) struct RecordsEnd {
     pub(super) offset: usize,
     pub(super) checksum: u32,
-    /// The offset up to which the segment had been synced, according to its last valid sync mark.
-    /// `None` if the segment has no mark.
+    /// The offset up to which the segment is known to have been on disk, according to its last
+    /// valid `SyncMark` record. `None` if the segment has no such record.
     pub(super) synced: Option<usize>,
 }
 
@@ -200,9 +201,9 @@ impl ReplayedLog {
     ///
     /// The second value is `Some(snapshot)` if the log does not continue from the snapshot. This
     /// happens if the node received the snapshot completely, but crashed before resetting its log.
-    /// The caller must then write that reset. Discarding the old log loses nothing: a snapshot
-    /// contains only committed entries, so the log either ends before the snapshot or conflicts
-    /// with it (Raft paper, figure 13, step 7).
+    /// The caller must then write that reset. No committed entry is lost with the old log, because
+    /// that log either ends before the snapshot or conflicts with it (Raft paper, figure 13, step
+    /// 7).
     ///
     /// # Errors
     /// Fails if entries or a required snapshot are missing.
@@ -245,10 +246,12 @@ impl ReplayedLog {
     }
 }
 
-/// Makes the stored hard state consistent with the snapshot and the end of the log. After a crash,
-/// the hard state may be on disk without its entries, or a snapshot without its hard state. If the
-/// term has to be raised, the vote is cleared. That is safe, because a vote in the newer term would
-/// have been stored before it was sent.
+/// Makes the stored term, vote and commit index consistent with the snapshot and the end of the
+/// log. After a crash, the commit index may point past the stored entries, or a received snapshot
+/// may be newer than the stored term.
+///
+/// If the term has to be raised, the vote is cleared. That is safe: the node cannot have voted in
+/// the newer term, because every vote is stored before it is sent.
 fn repair_hard_state(found: HardState, snapshot: Position, end: Position) -> HardState {
     let term = found.term.max(snapshot.term).max(end.term);
     HardState {

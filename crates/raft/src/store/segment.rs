@@ -29,8 +29,8 @@ const SUFFIX: &str = ".log";
 /// The suffix that a segment's file name has until the file is allocated in full.
 const NEW: &str = ".new";
 
-/// The header of a log segment. It repeats the state at the end of the previous segment, so that
-/// older segments can be deleted.
+/// The header of a log segment. It repeats the term, vote, commit index and last position from the
+/// end of the previous segment, so that older segments can be deleted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct SegmentHeader {
     /// The segment's sequence number. Segments are numbered consecutively, starting at 1.
@@ -39,9 +39,9 @@ pub(super) struct SegmentHeader {
     /// of its last record. Both are 0 in the first segment.
     pub(super) previous_end: u64,
     pub(super) previous_checksum: u32,
-    /// The position of the last log entry when this segment was started.
+    /// The position of the log's last entry at the end of the previous segment.
     pub(super) last: Position,
-    /// The term, vote and commit index when this segment was started.
+    /// The term, vote and commit index at the end of the previous segment.
     pub(super) hard_state: HardState,
     /// The size with which the segment file was created, used to detect truncation. `None` in
     /// headers of version 1.

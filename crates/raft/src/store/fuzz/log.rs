@@ -27,8 +27,8 @@ impl KnownLog {
         (1..=self.segments.len() as u64).map(segment_path)
     }
 
-    /// Checks that `found` is a state that the log has really had, and includes every record before
-    /// `first_damage` (segment and offset).
+    /// Checks the recovered state `found`. It must be one of the states that the log has really
+    /// had, and must include every record before `first_damage` (segment and offset).
     ///
     /// # Panics
     /// Panics if the check fails.

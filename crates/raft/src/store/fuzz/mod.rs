@@ -121,8 +121,9 @@ fn damaged_log(data: &[u8]) {
     }
 }
 
-/// Damages `bytes` at one offset, as chosen by four fuzzer bytes: flips bits, zeroes a range,
-/// truncates, or copies a sector there.
+/// Damages `bytes` in one of four ways: flips bits, zeroes a range, truncates, or overwrites a
+/// sector with another. The four bytes from the fuzzer select the kind of damage, its offset and
+/// its extent.
 fn damage(bytes: &mut Vec<u8>, [kind, low, high, how]: [u8; 4]) {
     if bytes.is_empty() {
         return;

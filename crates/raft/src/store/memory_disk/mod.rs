@@ -114,8 +114,8 @@ impl MemoryDisk {
     }
 
     /// Lets `operations` more operations succeed, and then fails with `fault` until
-    /// [`MemoryDisk::heal`] is called. A failed write still writes half of its bytes. Data that a
-    /// failed sync did not write is not written by a later sync either.
+    /// [`MemoryDisk::heal`] is called. A failed write still writes half of its bytes. After a
+    /// failed sync, the unsynced data never becomes durable.
     pub fn fail_after(&self, operations: u64, fault: Fault) {
         let mut state = self.state();
         state.fault = Some((state.operations + operations, fault));
@@ -259,7 +259,7 @@ impl DiskState {
             .retain(|id, _| named.contains(id) || folders.contains(id));
     }
 
-    /// Renames the folder `from`, and all its subfolders, to be under `to`.
+    /// Renames the folder `from` to `to`, and updates the paths of all its subfolders.
     fn move_folders(&mut self, from: &Path, to: &Path) {
         let moved: Vec<PathBuf> = self
             .folders

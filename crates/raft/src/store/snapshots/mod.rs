@@ -260,8 +260,8 @@ impl<F: Files> Snapshots<F> {
         }
     }
 
-    /// Makes the partly received file for the snapshot `meta` the current transfer. Sets
-    /// `self.partial` to `None` if there is no usable file.
+    /// Prepares to continue receiving the snapshot `meta`: opens its partly received file as
+    /// `self.partial`. Sets `self.partial` to `None` if there is no usable file.
     fn resume(&mut self, meta: &SnapshotMeta) -> Result<(), StoreError> {
         let current = self.partial.as_ref().map(|partial| &partial.meta);
         if current != Some(meta) {

@@ -42,9 +42,9 @@ impl<H: OpenFile> PartialSnapshot<H> {
         })
     }
 
-    /// Reopens the partly received file for `meta` from an earlier connection or process. Returns
-    /// `None` if there is no usable file. If a crash has lost some of its data, the final checksum
-    /// detects that.
+    /// Reopens the file in which an earlier transfer stored part of the snapshot `meta`. Returns
+    /// `None` if there is no usable file. If a crash has lost some of the file's data, the checksum
+    /// at the end of the transfer detects that.
     pub(super) fn resume<F: Files<File = H>>(
         folder: &StoreFolder<F>,
         meta: &SnapshotMeta,

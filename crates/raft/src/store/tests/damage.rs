@@ -91,7 +91,8 @@ fn damage_in_the_last_segment_is_an_error_if_a_mark_says_that_it_was_on_disk() {
     let path = segment_path(2);
     let bytes = written.disk.contents(&path).unwrap();
     let end = written.ends.last().unwrap().1;
-    // The sync mark of the last batch records that all earlier batches are on disk.
+    // The last batch starts with a sync mark, a record which states that all earlier batches are on
+    // disk.
     let synced = written.ends[written.ends.len() - 2].1;
     for at in 0..bytes.len() {
         for damage in [0x01, 0x80] {

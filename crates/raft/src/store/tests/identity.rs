@@ -1,4 +1,5 @@
-//! Tests of a store's identity file, of its lock, and of setting a rejected store aside.
+//! Tests of a store's identity file (its ids and start counter), of its lock, and of moving a store
+//! aside to start with an empty one.
 
 use super::*;
 use crate::ids::ClusterId;

@@ -1,6 +1,6 @@
 mod damage; // recovery from damaged logs
 mod failures; // disks that fail, are full, or ignore syncs
-mod identity; // the identity file, the lock, and stores that are set aside
+mod identity; // the file with the store's ids, the lock, and moving a store aside
 mod model; // a test harness that compares a store with a model
 mod random_steps; // random operations and crashes, checked against the model
 mod real_disk; // the store on a real file system, and its speed

@@ -29,8 +29,8 @@ fn with_snapshot() -> (MemoryDisk, Store<MemoryDisk>, SnapshotMeta) {
     (disk, store, written)
 }
 
-/// Returns the metadata of a snapshot, far ahead of the test log, that the store receives from a
-/// leader.
+/// Returns the metadata of the snapshot that the tests receive from a leader. The snapshot is far
+/// ahead of the test log.
 fn received() -> SnapshotMeta {
     meta(position(100, 3), &content())
 }
