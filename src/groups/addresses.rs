@@ -71,8 +71,7 @@ impl NameAddresses {
         addresses.sort_by_key(|address| place(&order, address.ip()));
     }
 
-    /// Appends addresses that are not yet known to the end of the order in which addresses are
-    /// tried.
+    /// Appends the addresses that are not yet known, so that connections try them last.
     pub(super) fn add(&self, addresses: impl Iterator<Item = IpAddr> + Clone) {
         self.change(|order| {
             for ip in addresses.clone() {
@@ -94,8 +93,8 @@ impl NameAddresses {
         self.change(|order| order.sort_by_key(|ip| failed.iter().position(|it| it == ip)));
     }
 
-    /// Moves the addresses in `before` to the front, in that order. Used to adopt the order of
-    /// another process or node.
+    /// Makes connections try the addresses in `before` first, in the given sequence. Used to adopt
+    /// the sequence of another process or node.
     pub(crate) fn prefer(&self, before: &[IpAddr]) {
         self.change(|order| order.sort_by_key(|&ip| place(before, ip)));
     }
@@ -159,8 +158,8 @@ impl NameAddresses {
                     }
                     used.address = address;
                 } else if used.address.port() == 0 {
-                    // Record this connection's port: the client began with a UDP session, which
-                    // records port 0.
+                    // Replace the placeholder port with this connection's port. The stored port is
+                    // 0 because the client began with a UDP session.
                     used.address = address;
                 }
                 used.connections += 1;

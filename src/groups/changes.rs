@@ -9,8 +9,8 @@ use arc_swap::ArcSwap;
 static STATUS_VERSION: AtomicU64 = AtomicU64::new(1);
 
 /// Returns a process-wide counter that grows whenever a cached list of groups may be outdated. That
-/// happens when a group's status, weight, backup rank or first-check state changes, or when its
-/// slow start begins.
+/// happens when a group's status, weight or `backup` setting changes, when the state of its first
+/// health check changes, or when its slow start begins.
 pub(crate) fn status_version() -> u64 {
     STATUS_VERSION.load(Ordering::Acquire)
 }
@@ -22,8 +22,8 @@ pub(super) fn note_change<T: PartialEq>(before: T, now: T) {
     }
 }
 
-/// A bit set with one bit for each group of a pool. A set bit means that the group's load has
-/// fallen, so its rank must be recomputed.
+/// A bit set with one bit for each group of a `Ranking` (the tree that finds the least loaded
+/// group). A set bit means that the group's load has fallen, so its rank must be recomputed.
 #[derive(Debug)]
 pub(super) struct FallenLoads(Arc<[AtomicU64]>);
 
@@ -36,7 +36,8 @@ impl FallenLoads {
         )
     }
 
-    /// Clears all set bits, and calls `found` with the index of each.
+    /// Calls `found` with the index of each group whose load has fallen, and clears that group's
+    /// bit.
     pub fn take(&self, mut found: impl FnMut(usize)) {
         let set = self
             .0
@@ -53,8 +54,9 @@ impl FallenLoads {
     }
 }
 
-/// The rankings to notify when one group's stick count or connection count falls. Each entry holds
-/// a ranking's bit set and the group's index in it.
+/// The `Ranking`s (trees that find the least loaded group) to notify when one group's stick count
+/// or connection count falls. Each entry holds a ranking's [`FallenLoads`] bits and the index of
+/// the group's bit.
 #[derive(Debug, Default)]
 pub(super) struct Watchers(ArcSwap<Vec<Watcher>>);
 
@@ -68,8 +70,8 @@ impl Watchers {
         });
     }
 
-    /// Marks the group as less loaded in every watching ranking. Call this after lowering the
-    /// group's count.
+    /// Notifies every registered `Ranking` that the group's load has fallen. Call this after
+    /// lowering the group's count.
     pub fn notify(&self) {
         for (bits, place) in self.0.load().iter() {
             if let Some(bits) = bits.upgrade() {

@@ -22,17 +22,18 @@ use arc_swap::ArcSwap;
 /// The counts and other state of one group that outlive a reload.
 #[derive(Debug)]
 pub struct GroupCounters {
-    /// The number of sticks that point to this group, including outdated sticks.
+    /// The number of sticks that point to this group, including those counted in `outdated_sticks`.
     pub sticks: AtomicU64,
-    /// How many of the group's `sticks` have been replaced or have expired on this node while it
-    /// serves without a leader.
+    /// How many of the group's `sticks` no longer apply while this node serves without a leader.
+    /// The node cannot change its copy of the cluster's table then, so that copy still holds sticks
+    /// that have expired or have been replaced locally.
     outdated_sticks: AtomicU64,
-    /// The slots that enforce the group's `max_connections`, and the queue for a free slot.
+    /// Enforces the group's `max_connections`, and queues the connections that exceed it.
     pub slots: Slots,
-    /// The order given by `tcpffee drain --keep` or `disable --keep`. It applies again after each
-    /// reload.
+    /// The status set by `tcpffee drain --keep` or `disable --keep`, or by a failed check with
+    /// `rise = "manual"`. It applies again after each reload.
     pub lasting_order: StatusOverride,
-    /// Whether `lasting_order` is a hold, given by a check with `rise = "manual"` instead of an
+    /// Whether `lasting_order` was set by a failed health check with `rise = "manual"`, not by an
     /// operator.
     is_hold: AtomicBool,
     /// The group's id in the stick table. `None` means that the stick id equals the configured
@@ -64,8 +65,8 @@ pub struct GroupCounters {
     /// The number of connections that are assigned to the group but not yet established. Counted
     /// only with `balance = "least-connections"`.
     connecting: CachePadded<AtomicU64>,
-    /// The last connect that got no response at any port of a port range. It applies to all of the
-    /// group's ports in ranges.
+    /// The last connect to any port of a port range, if that connect got no response. This failure
+    /// applies to all ports in the group's port ranges.
     pub(super) range_failure: LastFailure,
     pub(super) stick_watchers: Watchers,
     pub(super) connection_watchers: Watchers,
@@ -161,8 +162,8 @@ impl GroupCounters {
         );
     }
 
-    /// Returns whether the group has a hold: a lasting order given by a check with
-    /// `rise = "manual"`.
+    /// Returns whether the group has a hold: a failed check with `rise = "manual"` keeps it out
+    /// until `tcpffee enable`.
     pub(crate) fn has_hold(&self) -> bool {
         self.is_hold.load(Ordering::Relaxed) && self.lasting_order.get().is_some()
     }
@@ -178,7 +179,9 @@ impl GroupCounters {
         self.connections() + self.connecting.load(Ordering::Relaxed)
     }
 
-    /// Returns the number of sticks that point to this group, not counting outdated sticks.
+    /// Returns the number of sticks that point to this group. While this node serves without a
+    /// leader, the result leaves out the cluster's sticks that have expired or have been replaced
+    /// locally.
     pub fn sticks(&self) -> u64 {
         let outdated = self.outdated_sticks.load(Ordering::Relaxed);
         self.sticks.load(Ordering::Relaxed).saturating_sub(outdated)
@@ -282,9 +285,9 @@ impl GroupCounters {
     }
 }
 
-/// Keeps the state of groups and targets across reloads. The counters of a group with a configured
-/// number stay for the life of the process. Other groups, and all targets, stay only while they are
-/// in use.
+/// Keeps the state of groups and targets across reloads. The counters of a group that is numbered
+/// in the configuration file stay for the life of the process. The counters of a group whose id is
+/// a hash, and the state of every target, stay only while they are in use.
 #[derive(Debug)]
 pub struct GroupRegistry {
     workers: usize,
@@ -299,12 +302,12 @@ pub struct GroupRegistry {
     /// stick id.
     ranges: Mutex<HashMap<(GroupId, StickId), Weak<Targets>>>,
     /// The addresses of each host name, keyed by the group's stick id and the name. The key has no
-    /// port, so all ports of a group use the same address. It uses the stick id, so a client keeps
-    /// its address when the group is renumbered.
+    /// port, so all ports of a group use the same server address. The key uses the stick id, so a
+    /// client stays at that server address when the group is renumbered.
     names: Mutex<HashMap<(StickId, String), Arc<NameAddresses>>>,
     services: Mutex<HashMap<ServiceId, Arc<ServiceLoad>>>,
-    /// Warnings for the health page about addresses of host names that are not used, or that the
-    /// name no longer lists.
+    /// The health page's current warnings about `discover` and about the addresses of the targets'
+    /// host names.
     pub(crate) address_warnings: ArcSwap<Vec<String>>,
 }
 
@@ -344,8 +347,8 @@ impl GroupRegistry {
         }
     }
 
-    /// Removes the counters of groups without a configured number, once they have no sticks and no
-    /// other references.
+    /// Removes the counters of groups whose id is a hash (not a number from the configuration
+    /// file), once they have no sticks and no other references.
     pub(crate) fn forget_unused_counters(&self) {
         let mut all = self.lock_counters();
         let unused =
@@ -365,8 +368,9 @@ impl GroupRegistry {
         self.counters.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns the total number of sticks that have been replaced or have expired on this node
-    /// while it serves without a leader.
+    /// Returns how many sticks in this node's copy of the cluster's table no longer apply, over all
+    /// groups. Such sticks have expired or have been replaced locally while this node serves
+    /// without a leader.
     pub(crate) fn outdated_sticks(&self) -> u64 {
         let counters = self.lock_counters();
         let outdated = counters.values().map(|it| &it.outdated_sticks);

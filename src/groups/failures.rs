@@ -22,7 +22,7 @@ const PAUSE_AFTER_REFUSAL: Duration = Duration::from_secs(1);
 /// another try may cost a client the whole `connect_timeout`.
 const PAUSE_AFTER_SILENCE: Duration = Duration::from_secs(10);
 
-/// The time and error of the last connect to a target, which has failed.
+/// The time and error of a target's latest connect, if that connect has failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Failure {
     pub at: Millis,
@@ -108,13 +108,16 @@ impl LastFailure {
     }
 }
 
-/// Tracks failed connects. A refusal applies only to the refusing target. No response at a port of
-/// a range applies to all of the group's ports in ranges; otherwise each of a thousand ports would
-/// cost a client a timeout. Such a failure never applies to the single ports, because a firewall
-/// may drop packets to unused ports of a range.
+/// Tracks failed connects.
+///
+/// A refusal applies only to the target that refused. If a port in a port range does not respond,
+/// the failure applies to all of the group's port ranges. Otherwise each of a thousand ports would
+/// cost a client a timeout. That failure does not apply to individually listed ports, because a
+/// firewall may drop packets to the unused ports of a range.
 impl Group {
-    /// Returns the failure of the last connect for a listened port, or `None` if that connect did
-    /// not fail.
+    /// Returns the failure that currently applies to a listening port, if any. That is the failure
+    /// of the last connect for this port. For a port in a port range, it can also be a connect to
+    /// any other such port that got no response.
     pub(crate) fn failure_at(&self, port: Port) -> Option<Failure> {
         let of_range = || {
             self.counters
@@ -128,8 +131,8 @@ impl Group {
             .or_else(of_range)
     }
 
-    /// Returns the targets whose last connect has failed. If the service has single ports, the
-    /// ports of ranges are left out, because they are often closed.
+    /// Returns the targets whose last connect has failed. If the service also lists individual
+    /// ports, the ports in port ranges are left out, because they are often closed.
     pub(crate) fn failed_targets(&self) -> impl Iterator<Item = (Port, &Target, Failure)> {
         let service = &self.settings.service;
         let has_single = !service.single_ports.is_empty() || !service.single_udp_ports.is_empty();
@@ -157,21 +160,22 @@ impl Group {
             .any(|at| now.since(at) < within)
     }
 
-    /// Records that a client begins to connect to `target`. If the target has failed before, this
-    /// restarts the pause in which new clients avoid it.
+    /// Records that a client begins to connect to `target`. If the target's last connect has
+    /// failed, this restarts the pause in which new clients avoid the target.
     pub(crate) fn note_try(&self, target: &Target, now: Millis) {
         target.state.failure.note_try(now);
         self.counters.range_failure.note_try(now);
     }
 
-    /// Clears the target's failure, because the target has accepted a connection or a UDP session.
+    /// Clears the target's failure and the failure of the group's port ranges. Call this when the
+    /// target has accepted a connection or a UDP session.
     pub(crate) fn note_success(&self, target: &Target, now: Millis) {
         target.state.failure.clear(now);
         self.counters.range_failure.clear(now);
     }
 
-    /// Records that a connect for a listened port has just failed. `began` is the time at which the
-    /// connect started.
+    /// Records that a connect to the target of a listening port has just failed. `began` is the
+    /// time at which the connect started.
     pub(crate) fn note_failure(&self, port: Port, error: Errno, began: Millis, now: Millis) {
         if let Some(target) = self.targets.get(port) {
             target.state.failure.set(error, began, now);

@@ -30,8 +30,8 @@ pub struct Group {
     /// The configured weight for new clients, at least 1. Use [`Group::share`] for the weight in
     /// force, which a cluster may override.
     pub weight: u32,
-    /// Whether the group is configured as a backup, which takes new clients only while no other
-    /// group is Up. Use [`Group::is_backup`] for the value in force, which a cluster may override.
+    /// Whether the group is configured as a backup, which takes new clients only if no main group
+    /// is left. Use [`Group::is_backup`] for the value in force, which a cluster may override.
     pub backup: bool,
     /// The time over which the group's share of new clients rises to its full weight after the
     /// group becomes Up.
@@ -40,7 +40,7 @@ pub struct Group {
     pub on_disabled: OnDisabled,
     /// How long connections may stay open while the group is Draining.
     pub drain_timeout: Option<Duration>,
-    /// How long the group's UDP sessions may be idle. With `None`, the global `udp_timeout`
+    /// How long the group's UDP sessions may be idle. With `None`, the service's `udp_timeout`
     /// applies.
     pub udp_timeout: Option<Duration>,
     /// The PROXY protocol header to send at the start of each connection to the group's server.
@@ -53,8 +53,8 @@ pub struct Group {
     pub counters: Arc<GroupCounters>,
     /// The status that the health checks give the group.
     pub health: Arc<SharedStatus>,
-    /// The drain, disable or enable order in force for the group. A reload ends the order, unless
-    /// it is a lasting order (`--keep`).
+    /// The status set by `tcpffee drain`, `disable` or `enable`, or by a failed check with
+    /// `rise = "manual"`. A reload clears it, unless it was set with `--keep` or by such a check.
     pub status_override: Arc<StatusOverride>,
     /// The group's id in the stick table. It stays the same when the group is renumbered.
     pub(crate) stick_id: StickId,
@@ -116,10 +116,11 @@ impl Group {
         self.health.status() != Status::Up
     }
 
-    /// Returns whether the group fails its checks, according to this node's health status or the
-    /// stick table's Raft log. Sessions must then watch for a dead server. The log is consulted so
-    /// that a node that gets no health votes does not keep clients at a dead server for the whole
-    /// cluster.
+    /// Returns whether the group fails its checks, according to this node or according to the stick
+    /// table's Raft log. Sessions must then watch for a dead server.
+    ///
+    /// The log is consulted because this node may not be receiving the health-check votes. Its
+    /// sessions would then keep their clients at a dead server, on all nodes.
     pub(crate) fn may_be_dead(&self) -> bool {
         self.fails_checks() || self.counters.fails_in_cluster()
     }
@@ -130,14 +131,15 @@ impl Group {
         Status::is_out_by_checks(self.health.status(), [self.status_without_hold()])
     }
 
-    /// Returns whether the order in force is a hold, given by a check with `rise = "manual"`
-    /// instead of an operator.
+    /// Returns whether the group is kept out by a hold: a failed check with `rise = "manual"` has
+    /// set its status, and no operator has overridden that status.
     pub(crate) fn is_held(&self) -> bool {
         self.counters.has_hold() && self.status_override.get() == self.counters.lasting_order.get()
     }
 
-    /// Returns the status from the configuration and operators' orders. A hold is ignored, because
-    /// a hold must not keep clients at a dead server.
+    /// Returns the status from the configuration and from an operator's drain, disable or enable
+    /// order. A status set by a failed check with `rise = "manual"` (a hold) is ignored, because it
+    /// must not keep clients at a dead server.
     pub(crate) fn status_without_hold(&self) -> Status {
         if self.is_held() {
             self.configured
@@ -154,8 +156,9 @@ impl Group {
         Some(since.max(self.counters.reached_at()))
     }
 
-    /// Returns the more severe of the configured status and the ordered status, ignoring health
-    /// checks. As an exception, `tcpffee enable` overrides the configuration.
+    /// Returns the more severe of the configured status and `status_override` (such as an
+    /// operator's `tcpffee drain`). As an exception, `tcpffee enable` overrides the configuration.
+    /// The current state of the health checks is ignored.
     pub fn intended_status(&self) -> Status {
         match self.status_override.get() {
             Some(Status::Up) => Status::Up,
@@ -190,15 +193,16 @@ impl Group {
         (!left.is_zero()).then_some(left)
     }
 
-    /// Returns whether the group is a backup, which takes new clients only while no other group is
-    /// Up. The value that the cluster has agreed on overrides the configured value.
+    /// Returns whether the group is a backup, which takes new clients only if no main group is
+    /// left. The value that the cluster has agreed on overrides the configured value.
     pub fn is_backup(&self) -> bool {
         let agreed = self.counters.cluster_weight();
         agreed.map_or(self.backup, |(_, backup)| backup)
     }
 
-    /// Returns the group's rank among the backups. The value that the cluster has agreed on
-    /// overrides the configured `backup`.
+    /// Returns the group's `backup` number: 0 for a main group, and otherwise its rank among the
+    /// backups, of which the lowest is used first. The value that the cluster has agreed on
+    /// overrides the configured value.
     pub(crate) fn backup_rank(&self) -> BackupRank {
         match self.counters.cluster_weight() {
             Some((_, is_backup)) => self.counters.cluster_backup_rank().with_backup(is_backup),
@@ -259,8 +263,8 @@ impl Group {
         }
     }
 
-    /// Returns whether the group has a usable target for the listened `port`. Returns `false` if
-    /// the port is not in the portmap, the target's name is not resolved, or the target is this
+    /// Returns whether the group has a usable target for the listening port `port`. Returns `false`
+    /// if the port is not in the portmap, the target's name is not resolved, or the target is this
     /// proxy itself.
     pub fn serves(&self, port: Port) -> bool {
         self.targets.like(port).is_some_and(Target::has_endpoint)

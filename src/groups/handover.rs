@@ -24,10 +24,11 @@ pub struct HandedGroup {
     up_since: Option<Millis>,
     /// The number of failed connects, keyed by the target's configured address.
     failed_connects: BTreeMap<String, u64>,
-    /// For each host name, its addresses other than the address in use.
+    /// For each host name, its addresses other than the address in use. It is read only if
+    /// `addresses` lacks the name.
     avoided: BTreeMap<String, Vec<IpAddr>>,
-    /// For each host name, all of its addresses, beginning with the address in use. Older versions
-    /// send only `avoided`.
+    /// For each host name, all of its addresses, beginning with the address in use. The map is
+    /// empty if the old process runs an older version, which sends only the field `avoided`.
     #[serde(default)]
     addresses: BTreeMap<String, Vec<IpAddr>>,
 }

@@ -2,13 +2,15 @@
 //!
 //! A [`Group`] belongs to one generation (one loaded version of the configuration), and is rebuilt
 //! at each reload. State that must outlive a reload is in the group's [`GroupCounters`]: stick and
-//! connection counts, slots, and orders given with `--keep`.
+//! connection counts, the queue for `max_connections`, and an operator's `drain --keep` or
+//! `disable --keep`.
 //!
 //! The configuration, operators (`tcpffee drain`) and health checks each give a group a [`Status`].
-//! In a cluster, the nodes also agree on a status. The most severe of these statuses applies.
+//! In a cluster, the nodes also agree on a status. The most severe of these statuses applies,
+//! except that `tcpffee enable` overrides the configuration.
 
 mod addresses; // chooses among the addresses of a host name
-mod changes; // notifies the pools when a group's status or load changes
+mod changes; // notifies the cached lists of groups when a group's status or load changes
 mod counters; // counts and state that outlive a reload
 pub(crate) mod discovery; // tracks the addresses for which `discover` creates groups
 mod failures; // remembers which targets have failed a client's connect
@@ -17,13 +19,13 @@ mod handover; // passes the groups' state to the new process at an upgrade
 pub mod own_listeners; // detects targets that point back at this proxy
 mod pools; // caches which groups of a service take new clients
 mod ranking; // finds the least loaded among many groups
-pub mod saved_groups; // recognises renumbered groups, and saves orders given with `--keep`
+pub mod saved_groups; // recognises renumbered groups; saves `drain --keep` and `disable --keep`
 mod service_load; // counts the connections of a whole service
 mod slots; // enforces a group's `max_connections`, with a queue
 mod status; // Up, Draining or Disabled, as set by health checks and operators
 mod stick_id; // the id that identifies a group in the stick table
 mod target; // one server address that a group's connections go to
-mod targets; // maps a group's listened ports to its targets
+mod targets; // maps a group's listening ports to its targets
 mod turns; // weighted round-robin for a small number of groups
 mod udp; // observations of a server that UDP sessions and health checks share
 
@@ -65,8 +67,9 @@ pub struct Groups {
     /// Each group's stick id and its index in `list`, sorted by stick id. The entries are small, so
     /// a binary search stays in the CPU cache.
     by_stick_id: Vec<(StickId, usize)>,
-    /// Whether any group is reserved for certain `clients`, has `failback`, or has an address that
-    /// the `discover` name no longer lists.
+    /// Whether a known client may have to move from a working group to a preferred group. That is
+    /// the case if any group has a `clients` setting, belongs to a service with `failback`, or has
+    /// a discovered address that DNS no longer returns.
     has_preferences: bool,
     /// The settings of the services that the groups belong to, sorted by service id.
     services: Vec<Arc<ServiceSettings>>,
@@ -111,8 +114,8 @@ impl Groups {
         self.are_of_cluster
     }
 
-    /// Returns the settings of a service. If the result is `None`, as after [`Groups::new`], the
-    /// stick table falls back on its own settings.
+    /// Returns the settings of a service. Returns `None` if there is no such service, or if the
+    /// collection was built by [`Groups::new`], which keeps no service settings.
     pub(crate) fn service(&self, id: ServiceId) -> Option<&ServiceSettings> {
         let at = self.services.binary_search_by_key(&id, |it| it.id);
         Some(&self.services[at.ok()?])
@@ -158,7 +161,8 @@ impl Groups {
         }
     }
 
-    /// Converts a group id back to a stick id. This is the inverse of [`Groups::number_for`].
+    /// Converts a group id to a stick id. If no configured group has this id, returns the stick id
+    /// with the same number.
     pub(crate) fn stick_id_for(&self, id: GroupId) -> StickId {
         self.get(id).map_or(StickId::same_as(id), |it| it.stick_id)
     }
@@ -252,7 +256,8 @@ impl Groups {
         self.list.iter()
     }
 
-    /// Returns those of `ports` for which no Up group of the top-level service has a usable target.
+    /// Returns those of `ports` for which no Up group has a usable target. Considers only the
+    /// service that is defined at the top level of the configuration file.
     pub fn unserved(&self, ports: impl Iterator<Item = Port>) -> BTreeSet<Port> {
         self.unserved_in(ServiceId::UNNAMED, ports)
     }
@@ -276,8 +281,8 @@ impl Groups {
         missing.into_iter().collect()
     }
 
-    /// Takes over the drain, disable and enable orders from `before`, an earlier set of groups
-    /// built from the same configuration.
+    /// Takes over the operators' drain, disable and enable orders from `before`, an earlier set of
+    /// groups built from the same configuration.
     pub fn keep_overrides_of(&mut self, before: &Groups) {
         for group in &mut self.list {
             if let Some(before) = before.get(group.id) {
@@ -353,7 +358,7 @@ mod tests {
                 Disabled,
                 both(disabled, FOUND),
             ),
-            // `enable` overrides the configuration, but not a health check.
+            // `tcpffee enable` overrides the configuration, but not a health check.
             (Disabled, Some(Up), Up, Up, String::new()),
             (Disabled, Some(Up), Draining, Draining, FOUND.to_owned()),
             (Draining, Some(Up), Draining, Draining, FOUND.to_owned()),

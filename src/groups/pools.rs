@@ -26,23 +26,25 @@ use crate::util::clock::Millis;
 pub(crate) struct ServicePools {
     pub(super) all: Vec<usize>,
     pub for_anybody: Pool,
-    /// One pool for each entry of `clients`. The outer key is the entry's form, with the most
+    /// One pool of groups for each distinct entry in the groups' `clients` settings. The outer key
+    /// is the entry's [`Form`] (such as a /24 network, or a 3-byte key prefix), with the most
     /// specific form first. The inner key is the entry's text or network address.
     reserved: BTreeMap<Form, HashMap<Vec<u8>, Pool>>,
 }
 
-/// The shape of a `clients` entry: how specific it is, and which part of a client it matches. One
-/// hash lookup searches all entries of the same form.
+/// The shape of an entry in a group's `clients` setting, such as a /24 network or a 3-byte key
+/// prefix. It holds how specific the entry is, and which part of a client's key or address is
+/// compared. One hash lookup searches all entries of the same form.
 type Form = (Reverse<Closeness>, Part);
 
 /// The part of a client's key or address that an entry of `clients` is compared with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 enum Part {
     Key,
-    /// The first bytes of the key, with their number.
+    /// A prefix of the client's key, with this length in bytes.
     Start(usize),
     End(usize),
-    /// The first bits of the client's address, with their number.
+    /// A prefix of the client's address, with this length in bits.
     Network(u8),
 }
 
@@ -126,7 +128,8 @@ impl ServicePools {
 
 #[derive(Debug, Default)]
 pub(crate) struct Pool {
-    /// A hash of the pool's `clients` entry, so the id stays the same across reloads.
+    /// The pool's id: a hash of its `clients` entry, so that the id stays the same across reloads.
+    /// It is 0 for the pool of the groups without `clients`.
     id: u64,
     groups: Vec<usize>,
     lineup: ArcSwap<Lineup>,
@@ -144,8 +147,8 @@ pub(crate) struct Lineup {
     pub has_up: bool,
     /// The groups that take new clients, sorted by group id.
     pub members: Vec<Member>,
-    /// The members that are in their slow start. `ends_at` is the time at which the first of these
-    /// slow starts ends.
+    /// The members that are in their slow start. The field `ends_at` holds the time at which the
+    /// first of these slow starts ends.
     pub starting: Vec<Member>,
     ends_at: Option<Millis>,
     /// The sum of all members' full weights, in the unit of [`Group::parts`].

@@ -44,8 +44,8 @@ pub(super) struct Ranking {
     last_turns: Vec<Arc<AtomicCell<f64>>>,
 }
 
-/// The virtual time of one group's last round-robin turn, keyed by pool id, because virtual time
-/// advances separately in each pool. These times outlive a reload.
+/// The virtual time of one group's last round-robin turn in each of its pools, keyed by pool id.
+/// Virtual time advances separately in each pool. These times outlive a reload.
 #[derive(Debug, Default)]
 pub(super) struct LastTurns(Mutex<HashMap<u64, Arc<AtomicCell<f64>>>>);
 
@@ -57,7 +57,8 @@ fn last_turn_in(pool: u64, group: &Group) -> Arc<AtomicCell<f64>> {
         .lock()
         .unwrap_or_else(PoisonError::into_inner);
     if turns.len() > group.settings.clients.len() + 1 {
-        // Start afresh, because some entries belong to pools that the group has left.
+        // Clear the map: it has more entries than the group has pools, so some entries are left
+        // over from earlier configurations.
         turns.clear();
     }
     Arc::clone(turns.entry(pool).or_default())

@@ -9,10 +9,12 @@ use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// The maximum number of connections that may wait for a slot of one group.
+/// The maximum number of connections that may be queued for one group that has reached its
+/// `max_connections`.
 pub const MAX_QUEUED: usize = 1024;
 
-/// A connection that waits for a slot.
+/// A connection that needs a slot (one unit of a group's `max_connections`), and may have to wait
+/// for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Waiter {
     /// The index of the worker that owns the connection.
@@ -21,24 +23,27 @@ pub struct Waiter {
     pub token: u64,
 }
 
-/// The result of a request for a slot.
+/// The result of a connection's request for a slot (one unit of a group's `max_connections`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SlotResult {
-    /// The group has no `max_connections`, so the connection needs no slot.
+    /// The group has no `max_connections`, so the connection is not counted against any limit.
     NotNeeded,
-    /// The connection has got a slot, and must release the slot when it ends.
+    /// The connection now counts against the group's `max_connections`. Call `Slots::release` when
+    /// the connection ends.
     Taken,
-    /// No slot is free, so the connection now waits in the queue.
+    /// The group has reached `max_connections`, so the connection now waits in the queue.
     Queued,
-    /// No slot is free and the queue is full, so the connection was not queued.
+    /// The group has reached `max_connections` and its queue is full, so the connection was not
+    /// queued.
     QueueFull,
 }
 
-/// The slots that enforce one group's `max_connections`, and the queue of waiting connections.
+/// Enforces one group's `max_connections`. Each connection takes one of that many slots, or waits
+/// in a queue until a slot is free.
 #[derive(Debug, Default)]
 pub struct Slots {
-    /// The limit, or 0 if there is none. Like `taken` and `queued`, it is copied from `state` so
-    /// that it can be read without the lock.
+    /// The group's `max_connections`, or 0 if there is no limit. Like `taken` and `queued`, it is
+    /// copied from `state` so that it can be read without the lock.
     max: AtomicU64,
     taken: AtomicU64,
     queued: AtomicU64,
@@ -48,8 +53,8 @@ pub struct Slots {
 #[derive(Debug, Default)]
 struct SlotState {
     max: Option<u64>,
-    /// The number of slots in use. It exceeds `max` if the limit was lowered below the number of
-    /// open connections.
+    /// The number of connections that count against `max_connections`. It exceeds `max` if the
+    /// limit was set below the number of open connections.
     taken: u64,
     queue: VecDeque<Waiter>,
 }
@@ -59,8 +64,8 @@ impl SlotState {
         self.max.is_none_or(|max| self.taken < max)
     }
 
-    /// Gives a free slot to the first connection in the queue, and returns that connection. Returns
-    /// `None` if no slot is free or the queue is empty.
+    /// Admits the first connection in the queue, and returns that connection. Returns `None` if the
+    /// group has reached `max_connections` or the queue is empty.
     fn serve_next(&mut self) -> Option<Waiter> {
         if !self.has_room() {
             return None;
@@ -72,7 +77,8 @@ impl SlotState {
 }
 
 impl Slots {
-    /// Takes a slot for `waiter`, or puts `waiter` into the queue if no slot is free.
+    /// Counts `waiter` against the group's `max_connections`, or queues it if the limit is reached
+    /// and the queue has room.
     pub fn request(&self, waiter: Waiter) -> SlotResult {
         if self.max.load(Ordering::Relaxed) == 0 {
             return SlotResult::NotNeeded;
@@ -94,15 +100,15 @@ impl Slots {
         result
     }
 
-    /// Takes a slot for a connection that is already open, even if that exceeds the limit.
+    /// Counts an already open connection against `max_connections`, even if that exceeds the limit.
     pub fn count_existing(&self) {
         let mut state = self.lock();
         state.taken += 1;
         self.publish(&state);
     }
 
-    /// Releases a slot. Returns the waiting connection that gets the slot, which the caller must
-    /// notify.
+    /// Stops counting a connection against `max_connections`. If a queued connection is admitted in
+    /// its place, returns that connection. The caller must notify it.
     #[must_use]
     pub fn release(&self) -> Option<Waiter> {
         let mut state = self.lock();
@@ -114,7 +120,7 @@ impl Slots {
     }
 
     /// Removes `waiter` from the queue. Returns `false` if it was no longer queued, which means
-    /// that it has got a slot and is about to be notified.
+    /// that it has been admitted and is about to be notified.
     pub fn leave_queue(&self, waiter: Waiter) -> bool {
         let mut state = self.lock();
         let at = state.queue.iter().position(|&other| other == waiter);
@@ -131,8 +137,8 @@ impl Slots {
         self.lock().queue.iter().position(|&other| other == waiter)
     }
 
-    /// Changes the limit; open connections beyond the new limit stay open. Returns the waiting
-    /// connections that get a slot as a result, which the caller must notify.
+    /// Changes the group's `max_connections`. Open connections beyond the new limit stay open.
+    /// Returns the queued connections that are admitted as a result; the caller must notify them.
     #[must_use]
     pub fn set_max(&self, max: Option<u64>) -> Vec<Waiter> {
         let mut state = self.lock();
@@ -142,17 +148,19 @@ impl Slots {
         served
     }
 
-    /// Returns whether a new connection would get a slot without waiting.
+    /// Returns whether the group is below its `max_connections`, so that a new connection would not
+    /// have to wait.
     pub fn has_room(&self) -> bool {
         self.free() > 0
     }
 
-    /// Returns the number of slots in use.
+    /// Returns the number of connections that count against the group's `max_connections`.
     pub fn taken(&self) -> u64 {
         self.taken.load(Ordering::Relaxed)
     }
 
-    /// Returns the number of free slots, or `u64::MAX` if there is no limit.
+    /// Returns how many more connections `max_connections` allows, or `u64::MAX` if there is no
+    /// limit.
     pub fn free(&self) -> u64 {
         match self.max.load(Ordering::Relaxed) {
             0 => u64::MAX,
@@ -160,7 +168,8 @@ impl Slots {
         }
     }
 
-    /// Returns the number of connections that wait for a slot.
+    /// Returns the number of connections that are queued because the group has reached
+    /// `max_connections`.
     pub fn queued(&self) -> u64 {
         self.queued.load(Ordering::Relaxed)
     }
@@ -306,7 +315,7 @@ mod tests {
         let slots = slots(MAX);
         let (have, most) = (AtomicU64::new(0), AtomicU64::new(0));
         let (notified, served) = (Mutex::new(Vec::new()), Mutex::new(Vec::new()));
-        // Simulates a connection that has a slot. On release it notifies the next waiting
+        // Simulates a connection that has been admitted. When it ends, it notifies the next queued
         // connection, as a worker would.
         let connect = |token: u64| {
             let now = have.fetch_add(1, Ordering::SeqCst) + 1;

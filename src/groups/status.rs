@@ -30,8 +30,8 @@ pub enum Status {
 
 impl Status {
     /// Returns whether failing health checks are the only reason why a group gets no new clients.
-    /// `checked` is the status from the checks. `intended` has the status from configuration and
-    /// operators, for each node to consider.
+    /// `checked` is the status from the checks. `intended` yields one status per node: the status
+    /// that the node's configuration and operators give the group.
     pub(crate) fn is_out_by_checks(
         checked: Status,
         intended: impl IntoIterator<Item = Status>,
@@ -63,8 +63,8 @@ impl std::fmt::Display for Status {
     }
 }
 
-/// Whether a server has passed its first health check. The state starts anew when a check or the
-/// server's address is new.
+/// Whether a server has passed a health check yet. The state is reset when a check is added or
+/// edited, or when the server's address changes.
 // If a group has several checks, the variant that comes last in this list applies.
 #[derive(
     Clone,
@@ -87,7 +87,7 @@ pub(crate) enum FirstCheck {
     Running,
     /// The first check is still running, and is taking longer than a check usually does.
     Slow,
-    /// The server has been checked, but has never passed.
+    /// The server's first check has finished, but no check has passed yet.
     Failed,
 }
 
@@ -179,7 +179,7 @@ impl SharedStatus {
     }
 
     /// Returns a summary of the group's checks whose last run on this node failed. This ignores the
-    /// `fall` threshold and the votes of other nodes.
+    /// `fall` threshold and the results of other nodes.
     pub(crate) fn failed_checks(&self) -> Option<FailedChecks> {
         self.failed_checks.load().as_deref().copied()
     }
@@ -207,16 +207,17 @@ impl SharedStatus {
     }
 }
 
-/// The status that an operator has ordered for a group, if any. Draining and Disabled apply unless
-/// the configured status is more severe. Up overrides the configured status.
+/// The status, if any, that `tcpffee drain`, `disable` or `enable`, or a failed check with
+/// `rise = "manual"`, has set for a group. Draining and Disabled apply unless the configured status
+/// is more severe. Up overrides the configured status.
 #[derive(Debug)]
 pub struct StatusOverride(AtomicU8);
 
-/// The value that a `StatusOverride` stores while no status is ordered.
+/// The value that a `StatusOverride` stores while it overrides nothing.
 const NO_OVERRIDE: u8 = u8::MAX;
 
 impl StatusOverride {
-    /// Returns the ordered status, or `None` if there is no order.
+    /// Returns the overriding status, or `None` if there is no override.
     pub fn get(&self) -> Option<Status> {
         match self.0.load(Ordering::Acquire) {
             NO_OVERRIDE => None,
@@ -224,7 +225,7 @@ impl StatusOverride {
         }
     }
 
-    /// Sets the ordered status. `None` removes the order.
+    /// Sets the overriding status. `None` removes the override.
     pub fn set(&self, status: Option<Status>) {
         let byte = status.map_or(NO_OVERRIDE, |status| status as u8);
         note_change(self.0.swap(byte, Ordering::Release), byte);
@@ -249,8 +250,8 @@ impl Default for StatusOverride {
 pub(crate) const HOLD_REASON: &str =
     "stays out until tcpffee enable, as a health check with rise = \"manual\" has failed";
 
-/// Returns the reason shown for a status that an operator has ordered. `is_lasting` is true if the
-/// order was given with `--keep`.
+/// Returns the reason shown for a status that an operator has set with `tcpffee drain`, `disable`
+/// or `enable`. `is_lasting` is true if the command had `--keep`.
 pub fn override_reason(status: Status, is_lasting: bool) -> &'static str {
     match (status, is_lasting) {
         (Status::Up, _) => "enabled by an operator (tcpffee enable)",

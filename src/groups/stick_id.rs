@@ -8,15 +8,15 @@ use crate::config::GroupId;
 
 /// Identifies a group in the stick table, in the table's files, and in a cluster's Raft logs.
 ///
-/// A stick id is the [`GroupId`] that the group had when it got its first client. It stays the same
-/// when the configuration renumbers the group (see [`saved_groups`](super::saved_groups)).
+/// A stick id is normally the [`GroupId`] that the group had when it was first configured. It stays
+/// the same when the configuration renumbers the group (see [`saved_groups`](super::saved_groups)).
 /// [`Groups`](super::Groups) converts between the two kinds of id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub(crate) struct StickId(pub u32);
 
 impl StickId {
-    /// Returns the stick id with the same number as `id`. That is the stick id of a group that has
-    /// never been renumbered.
+    /// Returns the stick id with the same number as `id`. That is normally the stick id of a group
+    /// that has never been renumbered.
     pub fn same_as(id: GroupId) -> StickId {
         StickId(id.0)
     }

@@ -1,4 +1,5 @@
-//! A target: the server address to which a group sends the connections of a listened port.
+//! A target: the server address to which a group sends the connections that arrive at one listening
+//! port.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -142,8 +143,8 @@ impl Target {
     /// connections go to the same address while the returned guard lives. Returns `Ok(None)` for a
     /// target without a host name, which has only one address.
     ///
-    /// `left` is the address of the client's other connections, if the client gives up that address
-    /// in favour of `address`.
+    /// If the client is moving away from another server address, pass that address as `left`. The
+    /// client's open connections to that address then cause no error.
     ///
     /// # Errors
     /// Returns the other address to which the client already has open connections.
@@ -185,8 +186,8 @@ impl Target {
         }
     }
 
-    /// Returns the target's resolved addresses, sorted so that their order does not depend on the
-    /// name server. The slice is empty for a Unix socket.
+    /// Returns the target's resolved addresses, sorted within each IP family. The slice is empty
+    /// for a Unix socket, an unresolved name, or a listener of this proxy.
     pub fn addresses(&self) -> &[SocketAddr] {
         match &self.location {
             Location::At(address) => std::slice::from_ref(address),

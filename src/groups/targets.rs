@@ -1,4 +1,4 @@
-//! Maps a group's listened ports to its targets.
+//! Maps a group's listening ports to its targets.
 //!
 //! A range of ports is stored as one entry, with the target of its first port. Any other port of
 //! the range gets its own target when a client first uses that port. A reload reuses the whole map
@@ -21,7 +21,7 @@ fn lazy<T>(length: usize) -> Lazy<T> {
     (0..length).map(|_| OnceLock::new()).collect()
 }
 
-/// A range of listened ports whose targets are on the same host, and differ at most in their port.
+/// A range of listening ports whose targets are on the same host, and differ at most in their port.
 #[derive(Debug)]
 pub(crate) struct TargetRange {
     protocol: Protocol,
@@ -51,8 +51,8 @@ impl TargetRange {
         Port::new(self.protocol, number)
     }
 
-    /// Returns the page and the index within that page for a listened port's target in `others`.
-    /// Returns `None` if the port uses the `first` target.
+    /// Returns where `others` stores the target of the listening port `number`, as a page and an
+    /// index within that page. Returns `None` if the port uses the `first` target.
     fn place_of(&self, number: u16) -> Option<(usize, usize)> {
         let offset = usize::from(number - self.ports.first);
         (self.ports.counts_up && offset > 0).then_some((offset / PAGE_PORTS, offset % PAGE_PORTS))
@@ -85,7 +85,7 @@ impl TargetRange {
     }
 }
 
-/// The target of one listened port, with the details that are shown to operators.
+/// The target of one listening port, with the details that are shown to operators.
 pub(crate) struct TargetView {
     pub port: Port,
     pub configured: TargetAddr,
@@ -95,10 +95,10 @@ pub(crate) struct TargetView {
 
 #[derive(Debug, Default)]
 pub(crate) struct Targets {
-    /// The group's port ranges, sorted by listened port.
+    /// The group's port ranges, sorted by listening port.
     ranges: Vec<TargetRange>,
-    /// The state of each target address. All listened ports that lead to the same address share one
-    /// state.
+    /// The state of each target address. All listening ports that lead to the same address share
+    /// one state.
     states: Mutex<HashMap<TargetAddr, Arc<TargetState>>>,
     /// A map with a target for every port, built on demand for the public `Group::targets`, which
     /// is kept for compatibility.
@@ -160,7 +160,7 @@ impl Targets {
         (range.port(range.ports.first) <= port).then_some(range)
     }
 
-    /// Returns the target for a listened port, and creates it if no client has used that port of a
+    /// Returns the target for a listening port, and creates it if no client has used that port of a
     /// range yet.
     pub fn get(&self, port: Port) -> Option<&Target> {
         let range = self.range_of(port)?;
@@ -177,8 +177,8 @@ impl Targets {
         }))
     }
 
-    /// Returns the target for a listened port without creating it. Returns `None` if the port has
-    /// no target, or is a port of a range whose target has not been needed yet.
+    /// Returns the target for a listening port without creating it. Returns `None` if the port has
+    /// no target, or if it is in a port range and its target has not been needed yet.
     pub fn used(&self, port: Port) -> Option<&Target> {
         self.range_of(port)?.used(port.number())
     }
@@ -214,12 +214,12 @@ impl Targets {
         })
     }
 
-    /// Returns the number of listened ports that have a target.
+    /// Returns the number of listening ports that have a target.
     pub fn count(&self) -> usize {
         self.ranges.iter().map(|it| it.ports.count()).sum()
     }
 
-    /// Returns a description of the target of every listened port, including ports that no client
+    /// Returns a description of the target of every listening port, including ports that no client
     /// has used.
     pub fn views(&self) -> impl Iterator<Item = TargetView> {
         self.ranges.iter().flat_map(|range| {

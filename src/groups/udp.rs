@@ -31,8 +31,8 @@ pub(crate) enum Reply {
 /// A summary of those checks of a group whose last run on this node failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct FailedChecks {
-    /// When the failing checks last passed (the earliest such time), or zero if one of them has
-    /// never passed.
+    /// The earliest of the times at which each failing check last passed, or zero if one of these
+    /// checks has never passed.
     pub passed_at: Millis,
     /// When the first of the failing checks began to fail.
     pub since: Millis,
@@ -74,10 +74,10 @@ pub(crate) struct UdpHistory {
     answered: LastTime,
     refused: LastTime,
     /// The number of sessions that have begun since the target's last answer, while the group was
-    /// failing its checks.
+    /// failing its checks. Counting stops at [`MAX_UNANSWERED_SESSIONS`].
     ignored: AtomicU32,
-    /// When `ignored` last grew. Once `ignored` has reached [`MAX_UNANSWERED_SESSIONS`], this time
-    /// stays fixed.
+    /// When the count in `ignored` last grew. That count stops growing at
+    /// [`MAX_UNANSWERED_SESSIONS`].
     ignored_grew_at: LastTime,
 }
 

@@ -13,10 +13,11 @@ use crate::groups::StickId;
 pub struct CheckId(pub u64);
 
 impl CheckId {
-    /// Returns the id of a check, which depends on every setting of the check.
+    /// Returns the id of a check, which depends on every setting of the check, but not on the
+    /// content of certificate files.
     ///
-    /// Saved states and the votes of nodes with other versions rely on this hash. So a newly added
-    /// setting must not change the hash while the setting has its default value.
+    /// Saved states and the health-check votes of nodes with other versions rely on this hash. So a
+    /// newly added setting must not change the hash while the setting has its default value.
     pub fn of(check: &HealthCheck) -> CheckId {
         let HealthCheck {
             fall,
@@ -98,8 +99,8 @@ fn probe_text(check: &HealthCheck) -> String {
             tls_name,
             tls_ca_file,
             tls_verify,
-            // Leave out the CA certificates, so that nodes with different CA files still vote on
-            // the same check.
+            // Leave out the content of the CA file, so that nodes whose CA certificates differ
+            // still get the same check id.
             authorities: _,
         } = http;
         put(&mut text, "http_target", target);

@@ -82,7 +82,7 @@ impl TargetHistory {
 /// not perform are left out.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Durations {
-    /// The durations of checks over TCP or a Unix socket, other than HTTP checks.
+    /// The durations of checks over TCP or a Unix socket, other than HTTP and `command` checks.
     pub tcp: Histogram,
     /// The durations of HTTP checks without TLS.
     pub http: Histogram,

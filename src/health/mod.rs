@@ -18,7 +18,7 @@ mod checks; // the state of all checks, and the groups' statuses
 mod history; // past results, for statistics
 mod plan; // lists the checks and targets of a configuration
 mod pool; // the threads that run checks
-mod probe; // runs one check of one target: connect, steps, HTTP, HTTPS
+mod probe; // runs one check of one target: connect, steps, HTTP, HTTPS or a program
 mod save; // saves the states of the checks to a file
 mod scheduler; // the thread that starts checks and applies their results
 mod streak; // counts results in a row for `rise` and `fall`
@@ -89,8 +89,8 @@ pub struct Dependencies {
     pub failed_targets: Receiver<Arc<TargetState>>,
     /// The process's limit on open file descriptors.
     pub descriptor_limit: usize,
-    /// The connection to the cluster's votes on health checks. With `None`, only this node's own
-    /// results are used.
+    /// The link to the Raft group in which a cluster's nodes vote on health checks. With `None`,
+    /// only this node's own results are used.
     pub votes: Option<HealthVotes>,
     /// The registry in which the health threads register their loops for the watchdog.
     pub watched_loops: WatchedLoops,
@@ -102,8 +102,8 @@ pub struct Health {
     checks: Arc<SharedChecks>,
     clock: Clock,
     saver: Arc<Saver>,
-    /// Notifies the scheduler of reloads and changed host names. The scheduler stops when this
-    /// sender is dropped.
+    /// Notifies the scheduler of a reload, or that host names resolve to different addresses. The
+    /// scheduler stops when this sender is dropped.
     reloads: Sender<Change>,
     names: Arc<Resolver>,
     scheduler: JoinHandle<()>,
@@ -239,8 +239,8 @@ impl Health {
         let writer = self.checks.write();
         let mut next = writer.checks().for_plan(&plan);
         next.follow_names(|host| addresses_of(&self.names, host));
-        // Apply the latest votes, because the cluster may already have voted on checks that are new
-        // on this node.
+        // Apply the latest health-check votes, because the cluster may already have agreed on the
+        // state of checks that are new on this node.
         if let Some(votes) = &self.votes
             && let Some(applied) = votes.shared.applied()
         {
@@ -254,7 +254,7 @@ impl Health {
         }
     }
 
-    /// Replaces the stick ids under which this node votes on its groups' checks. See
+    /// Replaces the ids that identify this node's groups in the cluster's health-check votes. See
     /// [`Plan::with_cluster_ids`].
     pub(crate) fn set_cluster_ids(&self, ids: HashMap<GroupId, StickId>) {
         self.checks.write().checks().cluster_ids = ClusterIds(ids);
@@ -263,8 +263,9 @@ impl Health {
         }
     }
 
-    /// Takes over the current addresses of host names, and checks a target at once if its name now
-    /// leads to an unchecked server. Call this before clients are sent to the new addresses.
+    /// Reads the current addresses of the targets' host names from the resolver. Checks a target at
+    /// once if its name now leads to an unchecked server. Call this before clients are sent to the
+    /// new addresses.
     pub(crate) fn follow_names(&self) {
         let lookup = |host: &str| addresses_of(&self.names, host);
         self.checks.write().checks().follow_names(lookup);
@@ -273,8 +274,9 @@ impl Health {
         let _ = self.reloads.send(Change::Names);
     }
 
-    /// Calls `hold` with the group and its status for each group that a check with
-    /// `rise = "manual"` has taken out since the last call.
+    /// Calls `hold` for each group that a check with `rise = "manual"` has newly taken out. `hold`
+    /// receives the group and the check's `fall_action`, and must keep the group in that status
+    /// until `tcpffee enable`.
     pub(crate) fn give_pending_holds(&self, mut hold: impl FnMut(GroupId, Status)) {
         let falls = self.checks.read().falls();
         for (group, status) in falls {
@@ -283,7 +285,8 @@ impl Health {
         }
     }
 
-    /// Returns whether the group's failure is known not to be caused by this node's own network.
+    /// Returns whether this node may trust that the group's checks fail because of the server, and
+    /// not because of this node's own network.
     pub(crate) fn is_certain(&self, group: GroupId) -> bool {
         self.checks.read().is_certain(group)
     }

@@ -48,12 +48,13 @@ pub(super) struct PlannedGroup {
     pub stick_id: StickId,
     /// The status that the checks give the group, shared with the proxy.
     pub status: Arc<SharedStatus>,
-    /// Whether the DNS name of `discover` no longer lists the group's address. If so, the group is
-    /// drained as if a check had failed.
+    /// Whether the group was created by `discover`, and DNS no longer returns its address. If so,
+    /// the group is drained as if a check had failed.
     pub has_left: bool,
     /// The group's number or name, as shown in messages.
     pub handle: String,
-    /// The group's checks in the order of the configuration file, without duplicates.
+    /// The group's checks without duplicates: first the configured checks in file order, then any
+    /// check that is added automatically.
     pub checks: Vec<PlannedCheck>,
 }
 
@@ -76,13 +77,15 @@ pub(super) struct PlannedCheck {
 pub(super) struct PlannedTarget {
     /// The address to check. If the check has its own `port`, this address has that port.
     pub target: TargetAddr,
-    /// The targets of the group's portmap that the check of this address covers.
+    /// The portmap targets that this checked address stands for. A client's failed connect to any
+    /// of them triggers an early check.
     pub serves: Vec<PortRange>,
 }
 
 impl Plan {
-    /// Sets the standalone stick ids of the groups whose stick id differs from their configured id.
-    /// After a reload or restart, the state of each check is found by its group's stick id.
+    /// Sets the id that each group has in a standalone node's stick table. `stick_ids` lists only
+    /// the groups for which that id differs from the configured id. After a reload or restart, the
+    /// previous state of a check is found by this id.
     #[must_use]
     pub(crate) fn with_standalone_ids(mut self, stick_ids: &HashMap<GroupId, StickId>) -> Plan {
         for (id, group) in &mut self.groups {
@@ -91,8 +94,9 @@ impl Plan {
         self
     }
 
-    /// Sets the stick ids under which the cluster votes, for the groups whose stick id differs from
-    /// their configured id.
+    /// Sets the ids that identify the groups in the cluster's health-check votes: their ids in the
+    /// cluster's stick table. `cluster_ids` lists only the groups for which that id differs from
+    /// the configured id.
     pub(crate) fn with_cluster_ids(self, cluster_ids: HashMap<GroupId, StickId>) -> Plan {
         Plan {
             cluster_ids: ClusterIds(cluster_ids),
@@ -168,9 +172,10 @@ fn planned(group: &GroupSettings) -> PlannedGroup {
 
 /// Returns the addresses that a check connects to, without duplicates.
 ///
-/// Ports of a range are often open only at times, such as the passive ports of an FTP server. So if
-/// a group also has single ports at a host, only the single ports are checked, and the first single
-/// port covers all ranges at that host. This rule does not apply to a check with its own `port`.
+/// The ports in a port range are often open only at times, such as the passive ports of an FTP
+/// server. So if a group also has individually listed ports at a host, only those ports are
+/// checked. The first of them stands for all port ranges at that host. This rule does not apply to
+/// a check with its own `port`.
 fn checked_targets(
     group: &GroupSettings,
     check: &HealthCheck,
@@ -253,8 +258,8 @@ mod tests {
             .collect()
     }
 
-    /// A range is not checked if its host also has single ports, because ports such as the passive
-    /// ports of an FTP server are open only during transfers.
+    /// A port range is not checked if its host also has individually listed ports, because ports
+    /// such as the passive ports of an FTP server are open only during transfers.
     #[test]
     fn single_ports_stand_for_the_ranges_of_their_host() {
         let at = |port: u16, serves| (format!("192.0.2.1:{port}"), serves);
@@ -267,15 +272,15 @@ mod tests {
             planned_targets("[21, \"30000-30099\"]", host, "port = 8080"),
             [at(8080, 101)]
         );
-        // Individually listed ports are all checked. If there are no single ports, every port of a
-        // range is checked too.
+        // Individually listed ports are all checked. If there are no such ports, every port of a
+        // range is checked.
         assert_eq!(
             planned_targets("[21, 5280, 5281, 5282]", host, ""),
             [21, 5280, 5281, 5282].map(|port| at(port, 1))
         );
         assert_eq!(planned_targets("[\"30000-30099\"]", host, "").len(), 100);
-        // Ten consecutive single ports are not treated as a range, and a short range right after a
-        // single port is still treated as a range.
+        // Ten consecutive ports that are listed individually are not treated as a range. A short
+        // range right after an individual port is still treated as a range.
         let ten: Vec<u16> = (5280..5290).collect();
         assert_eq!(planned_targets(&format!("{ten:?}"), host, "").len(), 10);
         assert_eq!(planned_targets("[21, \"22-24\"]", host, ""), [at(21, 4)]);

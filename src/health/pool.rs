@@ -160,8 +160,8 @@ impl Pool {
         }
     }
 
-    /// Starts more threads if checks are queued and results have stopped arriving. Ends threads
-    /// that are no longer needed.
+    /// Starts more threads if checks are queued and results arrive slowly or not at all. Ends
+    /// threads that are no longer needed.
     ///
     /// # Errors
     /// Fails if the system cannot start a thread. The existing threads keep running.

@@ -37,11 +37,11 @@ const MAX_SPREAD: Duration = Duration::from_secs(1);
 /// How long new clients wait for the first check results of all groups. Without this wait, the
 /// group that answers a moment before the other groups would get all waiting clients.
 const FIRST_RESULTS_GRACE: Duration = Duration::from_millis(250);
-/// The minimum time between two reports of failed connects for a host name that has no health
-/// check. Each report triggers a DNS look-up.
+/// The minimum time between two DNS look-ups that clients' failed connects trigger for a target
+/// without a health check.
 const REPORT_GAP: Duration = Duration::from_secs(1);
-/// A check is logged as late if it starts at least 1/`LATE_PART` of its interval, and at least
-/// `MIN_LATE`, after it was due.
+/// A check is logged as late only if its start is delayed by at least its interval divided by this
+/// number. The delay must also reach `MIN_LATE`.
 const LATE_PART: u32 = 10;
 /// The shortest delay for which a check is logged as late. Shorter delays are normal on a busy
 /// machine.
@@ -84,15 +84,16 @@ struct Scheduler {
     /// Receives the targets that a client has failed to connect to.
     failed_targets: Receiver<Arc<TargetState>>,
     reloads: Receiver<Change>,
-    /// The time at which first checks that are still without a result are marked as slow.
+    /// When new clients stop waiting for the first results of newly added checks. A first run that
+    /// is still unfinished then becomes `FirstCheck::Slow`.
     grace_ends: Option<Instant>,
     timetable: Timetable,
-    /// Targets that clients have reported as failed, each with the key of a check that covers it. A
-    /// target is not reported again until that check starts. A target without a key has no check,
-    /// and stays here until the timetable is next updated.
+    /// Targets to which a client has failed to connect, each with the key of a check of that
+    /// target. Further failures of the target are not reported until that check starts. The key is
+    /// `None` if the target has no check; such an entry stays until the timetable is next updated.
     reported: Vec<(Option<TargetKey>, Arc<TargetState>)>,
-    /// Targets with a host name but no check that clients have reported as failed, each with the
-    /// time after which it may be reported again.
+    /// Targets to which a client has failed to connect, and that have a host name but no check.
+    /// Each comes with the time after which a new failure may be reported.
     unchecked_names: VecDeque<(Instant, Arc<TargetState>)>,
     /// Whether the state of any check has changed since the last save.
     is_unsaved: bool,

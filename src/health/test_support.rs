@@ -33,8 +33,8 @@ pub fn check_with(keys: &str) -> HealthCheck {
     config.groups[0].healthchecks[0].clone()
 }
 
-/// Waits until `holds` returns true. Panics with `what` in the message if that takes more than 30
-/// s.
+/// Waits until `holds` returns true. If that takes more than 30 seconds, panics with `what` in the
+/// message.
 #[track_caller]
 pub fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
     let deadline = Instant::now() + Duration::from_secs(30);

@@ -253,8 +253,8 @@ mod tests {
         assert_eq!(table.next(), Some(later + SECOND * 3_601));
     }
 
-    /// A check that hangs while clients fail to connect must not delay the early check that these
-    /// failures request.
+    /// If clients fail to connect while a check is running, the early check that they trigger must
+    /// start as soon as the running check ends.
     #[test]
     fn a_target_hurried_during_a_check_is_due_right_after_it() {
         let (mut table, start, [key, _]) = (Timetable::default(), Instant::now(), keys());

@@ -16,8 +16,8 @@ use super::history::{CheckResult, Durations, PastCheck};
 use super::streak::{CheckState, Streak};
 use super::votes::{Offer, Offers, SharedVotes, Vote};
 
-/// The time allowed for a check result to reach the Raft log as part of a node's report of the
-/// groups that it cannot reach.
+/// The time allowed for a changed check result to reach the Raft log, so that the other nodes can
+/// see it.
 const REPORT_LAG: Duration = Duration::from_secs(2);
 
 /// A handle that reads the health checks from any thread, even after the checks have stopped. A
@@ -41,10 +41,11 @@ pub struct CheckView {
     pub definition: Arc<HealthCheck>,
     /// The check's state according to this node's own results.
     pub observation: CheckState,
-    /// The state that decides the group's status. In a cluster, it is the result of the nodes'
-    /// vote.
+    /// The state that decides the group's status. In a cluster, it is normally the state that the
+    /// nodes have agreed on by majority.
     pub verdict: CheckState,
-    /// Each node's vote on the check. Empty on a standalone node.
+    /// The state of the check on each node of the cluster that has reported it. Empty on a
+    /// standalone node.
     pub votes: Vec<Vote>,
     /// The check's targets, up to the [`TargetLimits`].
     pub targets: Vec<TargetView>,
@@ -106,24 +107,24 @@ impl Health {
 }
 
 impl HealthView {
-    /// Returns the stick id, status and reason of each group that health checks have made Draining
-    /// or Disabled.
+    /// Returns the stick id, status and reason of each group that is Draining or Disabled because
+    /// of its health checks, or because DNS no longer returns its discovered address.
     pub(crate) fn groups_not_up(&self) -> Vec<(StickId, Status, String)> {
         self.checks.read().statuses()
     }
 
-    /// Returns the groups that health checks have taken out, like [`HealthView::groups_not_up`],
-    /// for all nodes to adopt. Returns `None` if this node may be cut off from the network, so that
-    /// its results cannot be trusted.
+    /// Returns the same list of Draining and Disabled groups as [`HealthView::groups_not_up`], for
+    /// all nodes to adopt. Returns `None` if this node may be cut off from the network, because its
+    /// results then cannot be trusted.
     pub(crate) fn verdicts_for_cluster(&self) -> Option<Vec<(StickId, Status, String)>> {
         let checks = self.checks.read();
         (!checks.may_be_cut_off()).then(|| checks.statuses())
     }
 
-    /// Returns a message for each check on which this node has disagreed with the cluster's vote
-    /// for longer than `(fall + rise) × interval`. A check is listed only if another live node
-    /// agrees with the vote, and its `fall_action` is not `"Up"`. The list is empty on a standalone
-    /// node.
+    /// Returns a message for each check whose state on this node has differed from the cluster's
+    /// agreed state for longer than `(fall + rise) × interval`. A check is left out if its
+    /// `fall_action` is `"Up"`, or if no other live node reports the agreed state. The list is
+    /// empty on a standalone node.
     pub fn disagreements(&self) -> Vec<String> {
         let Some(votes) = &self.votes else {
             return Vec::new();
@@ -145,7 +146,8 @@ impl HealthView {
         found
     }
 
-    /// Returns a message with the reason for each check whose last run this host could not start.
+    /// Returns one message for each checked target whose last run could not start on this host. The
+    /// message includes the reason.
     pub(crate) fn not_running(&self) -> Vec<String> {
         let checks = self.checks.read();
         let line = |(group, definition, target): (GroupId, &Arc<HealthCheck>, &CheckedTarget)| {
@@ -158,9 +160,9 @@ impl HealthView {
         checks.targets().filter_map(line).collect()
     }
 
-    /// If a check of the group is failing on this node but passing on a live node, returns how long
-    /// that disagreement can be explained by timing alone. Otherwise returns `None`. Checks with
-    /// `fall_action = "Up"` are ignored.
+    /// If a check of the group is failing on this node but passing on a live node, returns the
+    /// longest time for which the checks' different timing can explain that. Otherwise returns
+    /// `None`. Checks with `fall_action = "Up"` are ignored.
     pub(crate) fn failing_here(&self, group: GroupId) -> Option<Duration> {
         let state = self.votes.as_ref()?.state();
         let passes = |vote: Vote| vote.counts && vote.state == CheckState::Passing;
@@ -176,14 +178,14 @@ impl HealthView {
             .min()
     }
 
-    /// Returns the nodes that offer to take the traffic, each with the groups that it cannot reach.
-    /// Only live nodes and this node, `own`, are included.
+    /// Returns the nodes that have reported that they can serve clients, each with the groups that
+    /// it cannot reach. Only live nodes and this node, `own`, are included.
     pub(crate) fn offers(&self, own: NodeId) -> Offers {
         let votes = self.votes.as_ref();
         votes.map_or_else(Offers::new, |votes| votes.state().offers(own))
     }
 
-    /// Reports to the cluster whether this node can take the traffic, and which groups it cannot
+    /// Reports to the cluster whether this node can serve clients, and which groups it cannot
     /// reach. Does nothing on a standalone node.
     pub(crate) fn set_offer(&self, offer: Offer) {
         if let Some(votes) = &self.votes {

@@ -21,15 +21,15 @@ use std::time::Duration;
 use crate::config::{MAX_GROUPS, Presence, ProcessSettings, ServiceId};
 use crate::util::clock::Millis;
 
-/// The minimum time for which an address keeps its group after the DNS name stops listing it.
-/// Clients that are just connecting then show up as sticks or connections before the address is
-/// forgotten as unused.
+/// The minimum time for which a discovered address keeps its group after DNS stops returning it.
+/// This gives connecting clients time to appear as sticks or connections, so that the address is
+/// not forgotten as unused.
 const MIN_DRAIN: Duration = Duration::from_secs(2);
-/// How long an address that the DNS name no longer lists keeps its clients that have no open
-/// connection. Kubernetes gives a pod the same time to terminate.
+/// How long a discovered address keeps its clients after DNS stops returning it. After this time,
+/// only clients with an open connection stay. Kubernetes gives a pod the same time to terminate.
 const UNLISTED_GRACE: Duration = Duration::from_secs(30);
-/// How long the health page warns after an unlisted address with clients was dropped because of the
-/// limit on groups.
+/// How long the health page warns after the limit on groups has forced out a discovered address
+/// that DNS no longer returned but that still had clients.
 const WARNING_LASTS: Duration = Duration::from_secs(60);
 
 /// A discovered server: its service and its IP address.
@@ -43,22 +43,23 @@ pub(crate) type Listing<'a> = &'a dyn Fn(&str) -> Option<Vec<IpAddr>>;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Discovery {
     servers: BTreeMap<Server, State>,
-    /// For each service, when the limit on groups last forced it to drop an unlisted address that
-    /// still had clients.
+    /// For each service, when the limit on groups last forced out an address that DNS no longer
+    /// returned but that still had clients.
     evicted_at: BTreeMap<ServiceId, Millis>,
-    /// The services for whose name this node gets no DNS answers. For these services, the node uses
-    /// the addresses that other nodes list, and reports no addresses itself.
+    /// The services whose `discover` name this node cannot look up, because the name server does
+    /// not answer. For these services, the node uses the addresses that other nodes have found, and
+    /// reports no addresses itself.
     unanswered: BTreeSet<ServiceId>,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct State {
-    /// Whether the address is still listed, judging only by this node's DNS answers and checks.
+    /// Whether DNS still returns the address, judging only by this node's DNS answers and health
+    /// checks.
     own: Presence,
-    /// Whether the address is still listed, also taking into account the addresses that other nodes
-    /// list.
+    /// Whether DNS still returns the address, taking the other nodes' DNS answers into account too.
     presence: Presence,
-    /// The time since which no node has listed the address.
+    /// The time since which the address has been missing from the DNS answers of all nodes.
     left_at: Option<Millis>,
     /// Whether the address has a group. It has no group if [`MAX_GROUPS`] leaves no room.
     has_group: bool,
@@ -68,12 +69,12 @@ struct State {
 /// results.
 pub(crate) struct DiscoveryInputs<'a> {
     pub listing: Listing<'a>,
-    /// The addresses that other nodes report. The value is `true` if a node lists the address, and
-    /// `false` if the address merely still has sticks.
+    /// The discovered addresses that other nodes report. The value is `true` if the address is in
+    /// some node's DNS answer, and `false` if the address merely still has sticks.
     pub of_others: BTreeMap<Server, bool>,
-    /// Returns whether an address has, or may have, sticks or connections.
+    /// Returns whether a discovered server has, or may have, sticks or connections.
     pub is_in_use: &'a dyn Fn(Server) -> bool,
-    /// Returns whether the last health check of an address has failed.
+    /// Returns whether the last health check of a discovered server has failed.
     pub has_failed: &'a dyn Fn(Server) -> bool,
     pub now: Millis,
 }
@@ -145,13 +146,13 @@ impl Discovery {
                 self.apply_dns_answer(service, &answer);
             }
         }
-        // Let no address leave in an update that adds an address, so that new servers come into use
-        // before the old servers go.
+        // If this update adds an address, start draining no other address yet, so that new servers
+        // come into use before the old servers go.
         let mut may_leave = self.servers.len() == known;
         for (&server, &is_listed) in &inputs.of_others {
             if names.contains_key(&server.0) && !self.servers.contains_key(&server) {
-                // Treat an address that no node lists as `Gone` at once, because this node cannot
-                // tell how long ago it left the name.
+                // If no node's DNS answer has the address, treat it as `Gone` at once, because this
+                // node cannot tell how long ago DNS stopped returning it.
                 let own = if is_listed {
                     Presence::Left
                 } else {
@@ -193,9 +194,10 @@ impl Discovery {
         }
     }
 
-    /// Limits the addresses with a group to `room`. Addresses that have left their name are dropped
-    /// first. Among equal addresses, the service with the most addresses loses some, beginning with
-    /// those that have no clients. All nodes of a cluster make the same choice.
+    /// Limits the number of discovered addresses that have a group to `room`. Addresses that DNS no
+    /// longer returns are dropped first. Among addresses with the same [`Presence`], the service
+    /// with the most addresses loses some, beginning with addresses that have no clients. All nodes
+    /// of a cluster make the same choice.
     fn fit_into(&mut self, room: usize, inputs: &DiscoveryInputs<'_>) {
         self.evicted_at
             .retain(|_, at| inputs.now < *at + WARNING_LASTS);
@@ -273,8 +275,9 @@ impl Discovery {
         config.with_discovered(self.groups())
     }
 
-    /// Returns whether this node's own DNS answers justify using the address, regardless of what
-    /// other nodes list.
+    /// Returns whether the address is in use on the strength of this node's own DNS answers: it is
+    /// in the latest answer, or it is `Presence::Last`. Other nodes' answers are ignored. Returns
+    /// `false` while the name server does not answer.
     pub fn is_listed(&self, server: Server) -> bool {
         self.servers
             .get(&server)

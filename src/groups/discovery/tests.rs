@@ -20,7 +20,7 @@ struct Node {
 
 impl Node {
     /// Updates the discovery with this DNS `answer` at the time `second`, until it has settled.
-    /// Returns the number and presence of each address that has a group.
+    /// Returns the number and the [`Presence`] of each address that has a group.
     fn at(&mut self, second: u64, answer: Option<&[u32]>) -> Vec<(u32, Presence)> {
         let config = valid("ports = 80\nexpiration = 9\ndiscover = 'a.test'");
         let number = |address| (0..9).find(|&it| ip(it) == address).unwrap();

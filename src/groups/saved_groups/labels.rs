@@ -13,8 +13,8 @@ use crate::config::{GroupId, ProcessSettings, derived_ids};
 use crate::groups::{Status, StickId};
 use crate::util::stable_hash;
 
-/// A group's number with hashes of its name and targets, by which nodes recognise the group. The
-/// hashes are part of the protocol between nodes, so they must not change.
+/// A group's number, together with hashes of its name and targets. Nodes use these values to
+/// recognise the group. The hashes are part of the protocol between nodes, so they must not change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Label {
     pub(crate) number: GroupId,
@@ -25,8 +25,8 @@ pub struct Label {
 /// The groups that are recorded in a cluster's Raft log, with their stick ids.
 #[derive(Debug, Default)]
 pub(crate) struct KnownGroups {
-    /// The stick id and label of each group in the log. The most recently written label comes
-    /// first.
+    /// The stick id and [`Label`] (number, and hashes of name and targets) of each group in the
+    /// log. The most recently written group comes first.
     pub labels: Vec<(StickId, Label)>,
     /// The stick ids under which this node has written its own groups to the log.
     pub own: BTreeSet<StickId>,
@@ -54,19 +54,20 @@ impl Label {
     }
 }
 
-/// Returns the labels of the configured groups, sorted by group number.
+/// Returns each configured group's [`Label`] (its number, and hashes of its name and targets),
+/// sorted by group number.
 pub(crate) fn labels(config: &ProcessSettings) -> Vec<Label> {
     let mut labels: Vec<Label> = groups_of(config).iter().map(SavedGroup::label).collect();
     labels.sort_by_key(|label| label.number);
     labels
 }
 
-/// Returns each group's *identity*, the hash that operators' orders are attached to. It is a hash
-/// of the group's name, or of its targets if it has no name. If two groups would get the same
-/// identity, their numbers are hashed instead.
+/// Returns each group's *identity*: a hash of the group's name, or of its targets if it has no
+/// name. If two groups would get the same identity, their numbers are hashed instead. A cluster
+/// stores operators' drain and disable orders by identity.
 ///
-/// A server that replaces another server inherits the stick id, but not the identity, and so not
-/// the orders.
+/// A server that replaces another server inherits the stick id, but not the identity. So it does
+/// not inherit those orders.
 pub(crate) fn identities(labels: &[Label]) -> Vec<u64> {
     let mut counts: HashMap<u64, usize> = HashMap::new();
     for label in labels {
@@ -79,8 +80,8 @@ pub(crate) fn identities(labels: &[Label]) -> Vec<u64> {
     labels.iter().map(identity).collect()
 }
 
-/// Returns every identity (the hash that orders are attached to) that a group named `wanted` could
-/// have. `wanted` is `NAME` or `SERVICE/NAME`.
+/// Returns every hash that could identify a group named `wanted` in the cluster's drain and disable
+/// orders. `wanted` is `NAME` or `SERVICE/NAME`.
 pub(crate) fn identities_of_name(config: &ProcessSettings, wanted: &str) -> Vec<u64> {
     let services = config
         .services
@@ -100,22 +101,23 @@ fn hash_in(service: Option<&str>, text: &str) -> u64 {
     stable_hash(&(service.unwrap_or_default() + text))
 }
 
-/// How a new configuration changes the identities of a node's groups. An identity is the hash of a
-/// group's name or targets that operators' orders are attached to.
+/// How a new configuration changes the identities of a node's groups. A group's identity is a hash
+/// of its name or targets. A cluster stores operators' drain and disable orders by identity.
 #[derive(Debug, Default)]
 pub(crate) struct IdentityChanges {
-    /// The old and the new identity of each group whose identity has changed.
+    /// The old and the new identity (hash of name or targets) of each group whose identity has
+    /// changed.
     pub renamed: Vec<(u64, u64)>,
     pub removed: BTreeSet<u64>,
-    /// The changes of lasting orders for groups that return to the configuration or are renamed.
-    /// Each entry sets the order for an identity; `None` ends the order under a group's old
-    /// identity.
+    /// The `drain --keep` and `disable --keep` orders of groups that are renamed or return to the
+    /// configuration. Each entry sets the order for one identity (hash of name or targets). An
+    /// entry with `None` ends the order under a group's old identity.
     pub brought_along: Vec<(u64, Option<Status>)>,
 }
 
 impl IdentityChanges {
-    /// Compares the identities of the `old` and the `new` groups. `before` holds each new group's
-    /// index in `old`.
+    /// Finds the groups whose identity (hash of name or targets) differs between `old` and `new`,
+    /// and the groups that are removed or return. `before` holds each new group's index in `old`.
     pub(super) fn find(old: &[SavedGroup], new: &[SavedGroup], before: &[Option<usize>]) -> Self {
         let (mut changes, old_identities) = (IdentityChanges::default(), saved_identities(old));
         let in_force = old
@@ -137,8 +139,9 @@ impl IdentityChanges {
             }
             let was = old_identities[at].filter(|was| *was != identity);
             if let Some(order) = old[at].order.filter(|_| old[at].is_gone || was.is_some()) {
-                // End the order under the old identity before any order is set, because another
-                // group may take over that identity.
+                // End the drain or disable order under the group's old identity (hash of name or
+                // targets). Put that entry first, because a later entry may set another group's
+                // order under the same identity.
                 changes
                     .brought_along
                     .splice(..0, was.map(|was| (was, None)));
@@ -149,8 +152,8 @@ impl IdentityChanges {
     }
 }
 
-/// Returns each saved group's identity (the hash that orders are attached to). A removed group gets
-/// `None` if a configured group has the same identity.
+/// Returns each saved group's identity (a hash of its name or targets). A removed group gets `None`
+/// if a configured group has the same identity.
 pub(super) fn saved_identities(groups: &[SavedGroup]) -> Vec<Option<u64>> {
     let in_force = groups.iter().filter(|it| !it.is_gone);
     let labels: Vec<Label> = in_force.map(SavedGroup::label).collect();
@@ -167,15 +170,15 @@ pub(super) fn saved_identities(groups: &[SavedGroup]) -> Vec<Option<u64>> {
 }
 
 impl KnownGroups {
-    /// Returns the stick id for each of a node's groups. `groups` holds each group's label and its
-    /// stick id so far.
+    /// Returns the stick id for each of a node's groups. `groups` holds each group's [`Label`], and
+    /// its current stick id if it has one.
     ///
     /// The first of these rules that yields a free id applies:
     ///
     /// 1. The id of the group in the Raft log that has the same name or targets.
-    /// 2. The group's id so far, unless only other nodes use that id in the log.
+    /// 2. The group's current id, unless only other nodes use that id in the log.
     /// 3. The id of the group in the log that has the same number, unless the two groups have
-    ///    different names. The new group replaces that group's server.
+    ///    different names or the number is a hash. The new group replaces that group's server.
     /// 4. The group's number, or else an id that every node derives in the same way.
     pub fn ids_for(&self, groups: &[(Label, Option<StickId>)]) -> Vec<StickId> {
         let known: Vec<Label> = self.labels.iter().map(|(_, label)| *label).collect();

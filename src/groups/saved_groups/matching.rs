@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, HashMap};
 use super::{Label, SavedGroup};
 use crate::config::GroupId;
 
-/// The maximum number of groups that warnings about renumbering name.
+/// The maximum number of groups that are mentioned in the warnings about renumbering.
 const MAX_LISTED: usize = 5;
 
 /// Which groups of the new configuration were in the old one, and under which numbers.
@@ -16,7 +16,8 @@ pub struct Renumbering {
     pub(super) before: Vec<Option<usize>>,
     /// Maps the old number of each group that is still configured to its new number.
     pub numbers: BTreeMap<GroupId, GroupId>,
-    /// Warnings for the operator about group numbers that now belong to other servers.
+    /// Warnings for the operator about groups that were renumbered, or that took over another
+    /// group's targets or name.
     pub warnings: Vec<String>,
 }
 
@@ -45,7 +46,7 @@ impl Renumbering {
 }
 
 /// Returns, for each new group, the index of the matching old group. Groups are matched by name or
-/// targets, or else by their number alone.
+/// targets. Failing that, they are matched by number, unless their names differ.
 fn match_groups(old: &[SavedGroup], new: &[SavedGroup]) -> Vec<Option<usize>> {
     let [old_labels, new_labels] =
         [old, new].map(|groups| Vec::from_iter(groups.iter().map(SavedGroup::label)));
@@ -228,8 +229,8 @@ fn table(group: &SavedGroup) -> String {
 }
 
 impl SavedGroup {
-    /// Returns the group's name if the configuration identifies the group by name, so that its
-    /// number is only a hash.
+    /// Returns the group's name if the configuration has a table `[groups.NAME]` for it, without a
+    /// number. Such a group's number is a hash.
     fn name_as_id(&self) -> Option<&String> {
         self.name
             .as_ref()

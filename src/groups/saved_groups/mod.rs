@@ -1,10 +1,10 @@
-//! Recognises groups whose number in the configuration has changed. Also saves lasting orders
-//! (`tcpffee drain --keep`) and the address in use of each host name.
+//! Recognises groups whose number in the configuration has changed. Also saves *lasting orders*
+//! (`tcpffee drain --keep` and `disable --keep`), and the address in use of each host name.
 //!
-//! The stick table refers to a group by its *stick id*: the number that the group had when it got
-//! its first client. The file `<stick table>.groups` records the groups that were last in force.
-//! When the configuration renumbers the groups, the node finds each group by its name or its
-//! targets, so the group keeps its clients and orders.
+//! The stick table refers to a group by its *stick id*, normally the number that the group had when
+//! it was first configured. The file `<stick table>.groups` records the groups that were last in
+//! force. When the configuration renumbers the groups, the node finds each group by its name or its
+//! targets, so the group keeps its clients and its lasting order.
 //!
 //! In a cluster all nodes must use the same stick ids, so the Raft log decides them. The file
 //! stores the cluster's stick ids separately from the stick ids that the node used while
@@ -35,12 +35,12 @@ pub use matching::Renumbering;
 const VERSION: u32 = 1;
 /// The maximum size of a `.groups` file that is read. It is far more than any configuration needs.
 const MAX_FILE_BYTES: u64 = 64 << 20;
-/// The maximum number of removed groups whose lasting orders are kept. Beyond this limit, the
-/// oldest removed groups are forgotten.
+/// The maximum number of removed groups for which a `drain --keep` or `disable --keep` is
+/// remembered. Beyond this limit, the oldest removed groups are forgotten.
 const MAX_GONE: usize = 1_000;
 
-/// The file `<stick table>.groups` and its content: the groups that were last in force, with their
-/// stick ids and lasting orders.
+/// The file `<stick table>.groups` and its content: the groups that were last in force, each with
+/// its id in the stick table and any `drain --keep` or `disable --keep`.
 #[derive(Debug)]
 pub struct SavedGroups {
     file: KeptFile,
@@ -54,8 +54,8 @@ struct SavedGroup {
     /// The group's id in a standalone node's stick table, if that differs from `number`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     stick_id: Option<u32>,
-    /// The group's id in a cluster's stick table. If it is `None`, as in a cluster with nodes of an
-    /// older version, `number` is used as that id.
+    /// The group's id in a cluster's stick table. If it is `None`, `number` is used as that id.
+    /// That is the case while some nodes run a version that cannot renumber groups.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     cluster_id: Option<StickId>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -65,28 +65,28 @@ struct SavedGroup {
     /// The server's address, if the group was created by `discover`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     discovered: Option<IpAddr>,
-    /// How far the discovered address is in leaving its DNS name. `None` while the name lists the
-    /// address.
+    /// For a group created by `discover`: the state of its address after DNS has stopped returning
+    /// it. `None` while DNS returns the address.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     presence: Option<Presence>,
-    /// The group's targets, each as a host, or as `host:port` if the port differs from the listened
-    /// port.
+    /// The group's targets, each as a host, or as `host:port` if the port differs from the
+    /// listening port.
     targets: BTreeSet<String>,
     /// For each host name, its addresses, beginning with the address in use.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     addresses: BTreeMap<String, Vec<IpAddr>>,
-    /// The group's lasting drain or disable order, if it has such an order.
+    /// The drain or disable order that survives restarts (`--keep`), if the group has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     order: Option<LastingOrder>,
-    /// Whether `order` is a hold, given by a check with `rise = "manual"` instead of an operator.
+    /// Whether `order` was set by a failed health check with `rise = "manual"`, not by an operator.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_hold: bool,
-    /// Whether the last order that this node received for the group has yet to reach the cluster's
-    /// Raft log.
+    /// Whether the last drain, disable or enable order that this node received for the group has
+    /// yet to reach the cluster's Raft log.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_unsent: bool,
-    /// Whether the group has been removed from the configuration. Its order applies again if the
-    /// group returns.
+    /// Whether the group has been removed from the configuration. Its `drain --keep` or
+    /// `disable --keep` applies again if the group returns.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_gone: bool,
 }
@@ -168,8 +168,8 @@ impl SavedGroups {
         Ok(SavedGroups { file, groups })
     }
 
-    /// Reads the groups file for `tcpffee check`, without changing anything on disk. An unreadable
-    /// or damaged file is treated as empty.
+    /// Reads the groups file without changing anything on disk. Used by `tcpffee check`, and by the
+    /// new process at an upgrade. An unreadable or damaged file is treated as empty.
     pub fn read(stick_table_path: &Path) -> SavedGroups {
         let file = KeptFile::new(path_beside(stick_table_path), Arc::new(RealDisk));
         let groups = read_file(&file).unwrap_or_default();
@@ -240,9 +240,10 @@ impl SavedGroups {
         self.groups.iter().any(|group| group.cluster_id.is_some())
     }
 
-    /// Assigns the standalone stick ids of `groups`. A group that was configured before keeps its
-    /// stick id. A new group gets an id that no other group has, preferably its own number.
-    /// `before` holds each group's index in the saved groups.
+    /// Assigns each of `groups` its id in a standalone node's stick table. A group that was
+    /// configured before keeps its id. A new group inherits the id of the group that it replaces,
+    /// or else gets an unused id, preferably its own number. `before` holds each group's index in
+    /// the saved groups.
     fn assign_stick_ids(&self, groups: &mut [SavedGroup], before: &[Option<usize>]) {
         let old = |at: &Option<usize>| at.map(|at| &self.groups[at]);
         let in_force = |at| old(at).filter(|group| !group.is_gone);
@@ -258,8 +259,11 @@ impl SavedGroups {
             let id = match in_force(before) {
                 Some(before) => before.standalone_id(),
                 None => {
-                    // Take the first free id of these: the group's own id from before it was
-                    // removed, the id of the group that had its number, its number, or a spare id.
+                    // Take the first of these ids that is free:
+                    // 1. the id that this group had before it was removed;
+                    // 2. the id of the old group with the same number;
+                    // 3. this group's number;
+                    // 4. a spare id.
                     let replaced = self.groups.iter().find(|old| old.number == group.number);
                     let wanted = [old(before), replaced].into_iter().flatten();
                     let wanted = wanted.map(SavedGroup::standalone_id).chain([group.number]);
@@ -323,14 +327,15 @@ impl SavedGroups {
         names.any(|addresses| addresses.len() > 1)
     }
 
-    /// Stores the saved stick ids and lasting orders in `registry`, before the groups are rebuilt
-    /// from `config`. `config` must be the configuration in force.
+    /// Stores each group's saved stick id, and any `drain --keep` or `disable --keep`, in
+    /// `registry`. Call this before the groups are rebuilt from `config`, which must be the
+    /// configuration in force.
     pub(crate) fn apply_to(&self, config: &ProcessSettings, registry: &GroupRegistry) {
         register(&self.groups, config, registry);
     }
 
-    /// Returns the saved addresses that `discover` had found, each with its service and whether the
-    /// DNS name still listed it.
+    /// Returns the saved addresses that `discover` had found, each with its service and whether DNS
+    /// still returned it.
     pub(crate) fn discovered(&self) -> impl Iterator<Item = ((ServiceId, IpAddr), Presence)> + '_ {
         let in_force = self.groups.iter().filter(|group| !group.is_gone);
         in_force.filter_map(|group| {
@@ -342,14 +347,16 @@ impl SavedGroups {
         })
     }
 
-    /// Returns the status that a lasting order gives the group, or `None` if it has no such order.
+    /// Returns the status that the group's saved drain or disable order (`--keep`) gives it, or
+    /// `None` if it has no such order.
     pub fn order(&self, id: GroupId) -> Option<Status> {
         let mut groups = self.groups.iter();
         let group = groups.find(|group| group.number == id.0 && !group.is_gone)?;
         group.order.map(LastingOrder::status)
     }
 
-    /// Sets and saves a group's lasting order. `None` and `Up` end the order.
+    /// Sets and saves a group's lasting drain or disable order (`--keep`). `None` and `Up` end the
+    /// order.
     ///
     /// # Errors
     /// Fails if the file cannot be written. The new order applies anyway, but a restart would bring
@@ -358,8 +365,9 @@ impl SavedGroups {
         self.set_lasting_order(id, order, false)
     }
 
-    /// Sets and saves a group's lasting order, like [`SavedGroups::set_order`]. `is_hold` is true
-    /// if a check with `rise = "manual"` gives the order.
+    /// Sets and saves a group's lasting drain or disable order, like [`SavedGroups::set_order`].
+    /// `is_hold` is true if the order comes from a failed check with `rise = "manual"`, not from an
+    /// operator.
     pub(crate) fn set_lasting_order(
         &mut self,
         id: GroupId,
@@ -373,8 +381,9 @@ impl SavedGroups {
         self.write()
     }
 
-    /// Returns the groups whose latest order has yet to reach the cluster's Raft log. Each entry
-    /// has the group's identity (a hash of its name or targets) and its lasting order.
+    /// Returns the groups whose latest drain, disable or enable order has yet to reach the
+    /// cluster's Raft log. Each entry has a hash of the group's name or targets, and the status set
+    /// with `--keep`, if any.
     pub(crate) fn unsent(&self) -> Vec<(u64, Option<Status>)> {
         let groups = saved_identities(&self.groups).into_iter().zip(&self.groups);
         let unsent = groups.filter(|(_, it)| it.is_unsent);
@@ -383,12 +392,13 @@ impl SavedGroups {
             .collect()
     }
 
-    /// Updates the saved lasting orders from those of the cluster, and writes the file if they have
-    /// changed.
+    /// Updates the saved drain and disable orders (`--keep`) from those of the cluster, and writes
+    /// the file if they have changed.
     ///
-    /// `order_of` receives a group's identity (a hash of its name or targets), its number unless it
-    /// has been removed, and its saved order. It returns the order in force, and whether that order
-    /// has yet to reach the Raft log.
+    /// `order_of` receives a hash of the group's name or targets, the group's number (`None` for a
+    /// removed group), and its saved order. It returns the order in force, and whether that order
+    /// has yet to reach the Raft log. `has_hold` returns whether a group's order comes from a check
+    /// with `rise = "manual"`.
     pub(crate) fn save_orders(
         &mut self,
         mut order_of: impl FnMut(u64, Option<GroupId>, Option<Status>) -> (Option<Status>, bool),
@@ -417,8 +427,9 @@ impl SavedGroups {
         }
     }
 
-    /// Finds removed groups that still have a lasting order and whose name or former number is
-    /// `wanted`. Returns their identities (hashes of their names or targets).
+    /// Finds the removed groups whose name or former number is `wanted`, and that still have a
+    /// `drain --keep` or `disable --keep`. Returns their identities (hashes of their names or
+    /// targets).
     pub(crate) fn removed_identities(&self, wanted: &str) -> Vec<u64> {
         let groups = saved_identities(&self.groups).into_iter().zip(&self.groups);
         let found = groups.filter(|(_, it)| it.is_removed_as(wanted) && it.order.is_some());
@@ -435,8 +446,8 @@ impl SavedGroups {
         self.file.retry();
     }
 
-    /// Ends the lasting order of a removed group whose name or former number is `wanted`. Returns
-    /// the result of saving the change, or `None` if there is no such group.
+    /// Ends the `drain --keep` or `disable --keep` of a removed group whose name or former number
+    /// is `wanted`. Returns the result of saving the change, or `None` if there is no such group.
     pub fn end_order_of_removed(&mut self, wanted: &str) -> Option<io::Result<()>> {
         let before = self.groups.len();
         self.groups.retain(|group| !group.is_removed_as(wanted));
@@ -467,14 +478,15 @@ impl GroupUpdate {
         &self.renumbering.warnings
     }
 
-    /// Returns which groups the new configuration renames or removes, so that their orders in the
-    /// cluster can follow. The result is empty on a standalone node.
+    /// Returns which groups the new configuration renames or removes, so that the cluster can move
+    /// or end their drain and disable orders. The result is empty on a standalone node.
     pub(crate) fn identities(&self) -> &IdentityChanges {
         &self.identities
     }
 
-    /// Stores the new stick ids and lasting orders in `registry`, before the groups are built from
-    /// `config`. `config` must be the configuration that this update was made for.
+    /// Stores each group's new stick id, and any `drain --keep` or `disable --keep`, in `registry`.
+    /// Call this before the groups are built from `config`, which must be the configuration that
+    /// this update was made for.
     pub(crate) fn apply_to(&self, config: &ProcessSettings, registry: &GroupRegistry) {
         register(&self.groups, config, registry);
     }
@@ -496,20 +508,21 @@ impl GroupUpdate {
         assign_cluster_ids(&mut self.groups, known);
     }
 
-    /// Returns the cluster's stick id for each group whose stick id differs from its configured id.
+    /// Maps each group's configured id to its id in the cluster's stick table. Groups for which the
+    /// two ids are equal are left out.
     pub(crate) fn cluster_ids(&self) -> HashMap<GroupId, StickId> {
         stick_ids(&self.groups, SavedGroup::cluster_id)
     }
 
-    /// Returns the standalone stick id for each group whose stick id differs from its configured
-    /// id.
+    /// Maps each group's configured id to its id in a standalone node's stick table. Groups for
+    /// which the two ids are equal are left out.
     pub(crate) fn standalone_ids(&self) -> HashMap<GroupId, StickId> {
         stick_ids(&self.groups, |group| StickId(group.standalone_id()))
     }
 
-    /// Converts a stick id of a standalone node's table to the stick id in a cluster that takes
-    /// over the table. Returns `None` if the group has been removed and another group has its id in
-    /// the cluster.
+    /// Converts a group's id in a standalone node's stick table to its id in a cluster that takes
+    /// over that table. The id of a removed group stays unchanged, unless the cluster uses that id
+    /// for another group; the result is then `None`.
     pub(crate) fn id_in_cluster(&self, stick_id: StickId) -> Option<StickId> {
         let in_force = || self.groups.iter().filter(|group| !group.is_gone);
         if let Some(group) = in_force().find(|group| group.standalone_id() == stick_id.0) {
@@ -557,8 +570,8 @@ impl SavedGroup {
         self.stick_id.unwrap_or(self.number)
     }
 
-    /// Returns whether the group has a lasting order, or the end of its order has yet to reach the
-    /// cluster's Raft log.
+    /// Returns whether the group has a `drain --keep` or `disable --keep`, or whether the end of
+    /// such an order has yet to reach the cluster's Raft log.
     fn has_order(&self) -> bool {
         self.order.is_some() || self.is_unsent
     }

@@ -158,8 +158,8 @@ fn a_start_in_a_cluster_keeps_the_stick_ids_of_the_standalone_table() {
     let numbers = |update: &GroupUpdate| [0, 1].map(|id| update.id_in_cluster(StickId(id)));
     let (first, second) = (Some(StickId(0)), Some(StickId(1)));
 
-    // Without a groups file, as after a version that did not write it, the stick ids stay
-    // unchanged.
+    // If there is no groups file, as after an upgrade from a version without that file, the stick
+    // ids stay unchanged.
     let mut saved = SavedGroups::load(&save).unwrap();
     let update = saved.update_for(&config(&in_cluster));
     assert_eq!(numbers(&update), [first, second]);
@@ -209,7 +209,8 @@ fn an_order_stays_with_its_group_and_waits_for_a_removed_one() {
         "the other group has that number"
     );
 
-    // The order survives a restart, and applies again when its group returns under a new number.
+    // The `drain --keep` survives a restart, and applies again when its group returns under a new
+    // number.
     let mut saved = SavedGroups::load(&save).unwrap();
     adopt(
         &mut saved,
@@ -246,9 +247,12 @@ fn a_damaged_file_is_set_aside_and_an_unreadable_one_stays() {
     assert!(error.to_string().contains("sticks.groups"), "{error}");
 }
 
-/// Returns the stick ids that a node chooses for its groups. `known` lists the groups in the
-/// cluster's log, and `node` the node's groups, each as `stick id: group`. An id of `?` means none
-/// yet. `own` lists the ids that the node has written to the log.
+/// Returns the stick ids that a node chooses for its groups.
+///
+/// - `known` lists the groups in the cluster's log, each as `stick id: number name target`.
+/// - `own` lists the stick ids that this node has written to the log.
+/// - `node` lists this node's groups in the same form as `known`. A stick id of `?` means that the
+///   group has none yet.
 fn cluster_ids(known: &[&str], own: &[u32], node: &[&str]) -> Vec<u32> {
     let read = |line: &&str| {
         let (id, group) = line.split_once(": ").unwrap();

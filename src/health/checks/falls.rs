@@ -1,6 +1,9 @@
 //! Provides the facts that the supervisor needs to act on a failing check without waiting for a
-//! client. The supervisor gives a group a hold (`rise = "manual"`), or moves the single stick that
-//! all clients of a service share (`"everybody"`).
+//! client. The supervisor has two such actions:
+//!
+//! - It gives a group a *hold*, which keeps the group out until `tcpffee enable`
+//!   (`rise = "manual"`).
+//! - It moves the single stick that all clients of a service share (`key = "everybody"`).
 //!
 //! Both actions are lasting, and reach the other nodes. So a node that serves without a leader
 //! first makes sure that the failure is not caused by its own network.
@@ -11,15 +14,15 @@ use crate::groups::{Reply, Status};
 use crate::health::probe::{Failure, NotRun, Outcome};
 use crate::util::clock::Millis;
 
-/// Marks a check with `rise = "manual"` that has gone from passing to failing, while its group has
-/// not yet received the resulting hold.
+/// Marks a check with `rise = "manual"` that has gone from passing to failing. The mark stays until
+/// the group gets a hold, which keeps it out until `tcpffee enable`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Fall {
-    /// The failure is confirmed. The group stays out until it gets its hold, even if the check
-    /// passes again.
+    /// The failure is confirmed. Even if the check passes again, the group stays out until the
+    /// supervisor has given it a hold (which lasts until `tcpffee enable`).
     Certain,
-    /// Only this cluster node has seen the failure, without the other nodes' votes, so its own
-    /// network may be at fault.
+    /// This cluster node has seen the failure, but has no health-check votes from other nodes to
+    /// confirm it. So the node's own network may be at fault.
     Doubtful,
 }
 
@@ -68,8 +71,8 @@ impl CheckedTarget {
     }
 
     /// Returns whether this target kept passing while `other` was failing, which shows that this
-    /// node's network works. This target must have passed both before `other`'s last failed run
-    /// began and after `other` began to fail.
+    /// node's network works. This target's current series of passed runs must have begun before
+    /// `other`'s last failed run, and must include a run that began after `other` first failed.
     fn passed_during_failure_of(&self, other: &CheckedTarget) -> bool {
         let both = self.last_runs.passing_since.zip(other.failed);
         both.is_some_and(|(passing, failed)| {
@@ -81,10 +84,12 @@ impl CheckedTarget {
 impl Check {
     /// Sets the state that decides the group's status, and returns whether it has changed.
     ///
-    /// If a check with `rise = "manual"` becomes failing, this also marks the group for a hold,
-    /// with two exceptions. A server that has never passed gets no hold, because a replica must
-    /// come into use when it is promoted. A server that passes on this node gets no hold either,
-    /// because the cluster's vote may be outdated.
+    /// If a check with `rise = "manual"` becomes failing, this also marks the group to be kept out
+    /// until `tcpffee enable`. There are two exceptions:
+    ///
+    /// - The server has never passed. It may be a database replica, which must come into use when
+    ///   it is promoted.
+    /// - The server passes on this node. The cluster's health-check votes may then be outdated.
     pub(super) fn set_verdict(&mut self, verdict: CheckState, is_alone: bool) -> bool {
         if std::mem::replace(&mut self.verdict, verdict) == verdict {
             return false;
@@ -105,7 +110,8 @@ impl Check {
 }
 
 impl Checks {
-    /// Returns the groups that should now get a hold, each with the status that the hold must keep.
+    /// Returns the groups that must now be kept out until `tcpffee enable`, because a check with
+    /// `rise = "manual"` has failed. Each comes with the status that it must keep.
     pub fn falls(&self) -> Vec<(GroupId, Status)> {
         let of_groups = self.groups.iter().filter_map(|(&id, group)| {
             let is_due = |check: &&Check| {
@@ -124,7 +130,8 @@ impl Checks {
         of_groups.collect()
     }
 
-    /// Clears the group's need for a hold. Call this after the group has received its hold.
+    /// Removes the group from the result of [`Checks::falls`]. Call this once the group has its
+    /// hold, which keeps it out until `tcpffee enable`.
     pub fn clear_pending_hold(&mut self, group: GroupId) {
         if let Some(group) = self.groups.get_mut(&group) {
             group.checks.iter_mut().for_each(|it| it.fall = None);
@@ -132,20 +139,25 @@ impl Checks {
         }
     }
 
-    /// Cancels the pending holds that rest only on this node's own results. Call this when the
-    /// cluster's votes apply again.
+    /// Forgets the failures of checks with `rise = "manual"` that only this node has seen, so that
+    /// they keep no group out permanently. Call this when the cluster's health-check votes apply
+    /// again.
     pub(super) fn cancel_unconfirmed_holds(&mut self) {
         for check in self.groups.values_mut().flat_map(|it| &mut it.checks) {
             check.fall.take_if(|it| *it == Fall::Doubtful);
         }
     }
 
-    /// Returns whether the group's failure is known not to be caused by this node's own network.
-    /// That is always assumed on a standalone node, and while the cluster's votes apply. A cluster
-    /// node that serves without a leader requires that another group's server has passed meanwhile.
+    /// Returns whether this node may trust that the group's checks fail because of the server, and
+    /// not because of this node's own network.
+    ///
+    /// - True on a standalone node, and while the cluster's health-check votes apply.
+    /// - False on a node that is in the cluster but receives no health-check votes.
+    /// - On a node that serves without a leader: true only if another group's server kept passing
+    ///   while this group's server failed.
     pub fn is_certain(&self, group: GroupId) -> bool {
         if self.replaces_votes() {
-            return false; // this node gets no votes, and the other nodes may reach the server
+            return false; // without health-check votes, other nodes may still reach the server
         }
         let own = || self.checks_of(group).iter().flat_map(|it| &it.targets);
         let mut others = self.targets().filter(|(id, ..)| *id != group);

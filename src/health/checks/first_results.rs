@@ -10,11 +10,12 @@ use crate::health::probe::{NotRun, Outcome};
 
 use super::{Checks, TargetKey};
 
-/// Returns a target's first-check state after one more run with this `outcome`.
+/// Returns a target's new [`FirstCheck`] (whether it has ever passed) after one more run with this
+/// `outcome`.
 pub(super) fn after(before: FirstCheck, outcome: &Outcome) -> FirstCheck {
     match (before, outcome) {
-        // Treat this process's own listener as passed. It gets no clients anyway, and must not keep
-        // clients away from the group's other targets.
+        // If the target is one of this process's own listeners, treat it as passed. Such a target
+        // gets no clients anyway, and must not keep clients away from the group's other targets.
         (FirstCheck::Passed, _) | (_, Outcome::Passed | Outcome::NotRun(NotRun::OwnListener)) => {
             FirstCheck::Passed
         }
@@ -24,8 +25,8 @@ pub(super) fn after(before: FirstCheck, outcome: &Outcome) -> FirstCheck {
 }
 
 impl Checks {
-    /// Marks every first check that is still running as slow, meaning that its result is no longer
-    /// expected soon.
+    /// Changes every target whose first check is still running to `FirstCheck::Slow`, which means
+    /// that its result is no longer expected soon.
     pub fn note_slow(&mut self) {
         for group in self.groups.values_mut() {
             let targets = group.checks.iter_mut().flat_map(|check| &mut check.targets);
@@ -39,8 +40,8 @@ impl Checks {
     /// Records the current addresses of the targets' host names.
     ///
     /// If a name has lost an address, or had no address before, clients may now reach a server that
-    /// was never checked. The name's targets then get new keys, so that they are checked at once
-    /// and a late result for the old address is ignored.
+    /// was never checked. Each target with that name then gets a new [`TargetKey`], so that the
+    /// scheduler checks it at once and ignores a late result for the old address.
     pub fn follow_names(&mut self, lookup: impl Fn(&str) -> Vec<IpAddr>) {
         for group in self.groups.values_mut() {
             for target in group.checks.iter_mut().flat_map(|check| &mut check.targets) {
@@ -53,8 +54,8 @@ impl Checks {
                     has_lost_one || (before.is_empty() && !now.is_empty())
                 });
                 target.addresses = Some(now);
-                // Do not restart a first check that is still running. Otherwise a name that changes
-                // faster than its check finishes would never get a result.
+                // Do not restart a first check that is still running. Otherwise the target would
+                // never get a result if its addresses changed faster than a check finishes.
                 if has_moved && !target.first.is_pending() {
                     self.last_key += 1;
                     target.key = TargetKey(self.last_key);

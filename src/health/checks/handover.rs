@@ -27,8 +27,9 @@ struct HandedCheck {
     id: u64,
     verdict: CheckState,
     votes: String,
-    /// Whether the group still has to get its hold ([`Fall::Certain`]). The new process must give
-    /// the hold, because the old process gives none during the hand-over.
+    /// Whether this check has `rise = "manual"` and has failed, but the group has not yet been set
+    /// to stay out until `tcpffee enable` ([`Fall::Certain`]). The new process must do that,
+    /// because the old process does not during the hand-over.
     #[serde(default)]
     awaits_hold: bool,
     targets: BTreeMap<String, HandedTarget>,

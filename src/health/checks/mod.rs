@@ -11,10 +11,10 @@
 //! is the result of the nodes' vote. This module uses no threads and no clock; [`SharedChecks`]
 //! adds the locks.
 
-mod falls; // finds groups that need a hold, and servers that are dead
+mod falls; // finds failed checks with `rise = "manual"`, and servers that are dead
 mod first_results; // tracks whether a server has passed its first check
 mod handover; // passes the checks' state to the new process at an upgrade
-mod own_verdicts; // switches a cluster node between the votes and its own results
+mod own_verdicts; // switches between the cluster's health-check votes and this node's results
 mod reload; // builds the checks of a new configuration, keeping existing states
 mod shared; // the locks through which threads share the checks
 #[cfg(test)]
@@ -66,8 +66,8 @@ pub(super) struct Checks {
     positions: HashMap<TargetKey, Position>,
     /// The number of the most recently assigned `TargetKey`.
     last_key: u64,
-    /// Whether the groups' statuses follow the cluster's votes, instead of each new result on this
-    /// node.
+    /// Whether the vote thread sets the groups' statuses, normally from the cluster's health-check
+    /// votes. If false, each new result on this node updates the status directly.
     follows_votes: bool,
     /// Whether this node belongs to a cluster, but currently sets its groups' statuses from its own
     /// results.
@@ -77,8 +77,8 @@ pub(super) struct Checks {
     pub durations: Durations,
 }
 
-/// The stick ids under which the nodes of a cluster vote on groups. It contains only groups whose
-/// stick id differs from their configured id.
+/// Maps a group's configured id to the stick id that identifies the group in the cluster's
+/// health-check votes. It contains only groups for which the two ids differ.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ClusterIds(pub HashMap<GroupId, StickId>);
 
@@ -121,11 +121,11 @@ struct CheckedGroup {
 pub(super) struct Check {
     pub id: CheckId,
     pub definition: Arc<HealthCheck>,
-    /// The state that decides the group's status: the result of the cluster's vote, or else this
-    /// node's own state of the check.
+    /// The state that decides the group's status: the state that the cluster has agreed on, or else
+    /// this node's own state of the check.
     pub verdict: CheckState,
-    /// A summary of the nodes' votes if the cluster has voted the check failing, and otherwise
-    /// empty.
+    /// Text that lists the nodes on which the check is failing and passing, if the cluster has
+    /// agreed that it is failing. Otherwise empty.
     votes: String,
     fall: Option<Fall>,
     pub targets: Vec<CheckedTarget>,
@@ -136,7 +136,8 @@ pub(super) struct Check {
 pub(super) struct CheckedTarget {
     pub key: TargetKey,
     pub target: TargetAddr,
-    /// The targets of the group's portmap that the check of this address covers.
+    /// The portmap targets that this checked address stands for. A client's failed connect to any
+    /// of them triggers an early check.
     pub serves: Vec<crate::config::PortRange>,
     pub probe: Arc<Probe>,
     pub streak: Streak,
@@ -242,8 +243,8 @@ impl Checks {
         Some(change)
     }
 
-    /// Sets each check to passing or failing as the cluster has voted, and updates the groups'
-    /// statuses. Returns the changes.
+    /// Sets each check to passing or failing as the cluster's nodes have agreed, and updates the
+    /// groups' statuses. Returns the changes.
     pub fn apply_votes(&mut self, votes: &VoteState) -> Vec<StateChange> {
         let mut changes = Vec::new();
         for (&id, group) in &mut self.groups {
@@ -289,8 +290,9 @@ impl Checks {
             .collect()
     }
 
-    /// Returns the cluster stick id, status and reason of each group that health checks have made
-    /// Draining or Disabled.
+    /// Returns each group that is Draining or Disabled because of its health checks, or because DNS
+    /// no longer returns its discovered address. Each entry has the group's id in the cluster's
+    /// stick table, its status, and the reason.
     pub fn statuses(&self) -> Vec<(StickId, Status, String)> {
         let groups = self.groups.iter().map(|(&id, group)| {
             let (status, reason) = group.status.with_reason();
@@ -360,7 +362,7 @@ impl Checks {
         self.groups.get(&group)?.status.udp_target_at(checked)
     }
 
-    /// Returns the keys of the checked targets that cover `configured`, a target in the group's
+    /// Returns the keys of the checked targets that stand for `configured`, a target in the group's
     /// portmap.
     pub fn keys_serving(&self, group: GroupId, configured: &TargetAddr) -> Vec<TargetKey> {
         let checks = self.checks_of(group).iter();
@@ -385,7 +387,7 @@ impl Checks {
 
 impl CheckedGroup {
     /// Sets the group's status to the most severe `fall_action` of its failing checks. A group
-    /// whose address has left the DNS name of `discover` is at least Draining.
+    /// created by `discover` is at least Draining once DNS no longer returns its address.
     fn update_status(&self) {
         let checks = self.checks.iter();
         let failing = checks.filter(|check| {
@@ -449,8 +451,8 @@ impl Check {
         targets.find(|target| target.streak.state == CheckState::Failing)
     }
 
-    /// Returns why the check is failing: the reason of its first failing target, followed by the
-    /// nodes' votes.
+    /// Returns why the check is failing: the reason of its first failing target. In a cluster, the
+    /// text also lists the nodes on which the check is failing and passing.
     fn reason(&self) -> String {
         let reason = match self.failing_target() {
             Some(target) => target.reason.clone(),
@@ -470,8 +472,9 @@ impl CheckedTarget {
             .any(|it| it.port_of(configured).is_some())
     }
 
-    /// Updates the observations that ignore `rise` and `fall`: the first result, an unreachable
-    /// host, and the last failure. Returns whether any of them has changed.
+    /// Updates the facts that do not wait for `rise` and `fall`: whether the target has ever
+    /// passed, whether its host is unreachable, and its last failure. Returns whether any of them
+    /// has changed.
     fn observe(&mut self, outcome: &Outcome, started: Millis) -> bool {
         let before = (self.first, self.unreachable_since, self.failed);
         self.first = first_results::after(self.first, outcome);

@@ -1,5 +1,5 @@
-//! Switches a cluster node between two sources for its groups' statuses: the nodes' votes, and its
-//! own check results.
+//! Switches a cluster node between two sources for its groups' statuses: the health-check votes of
+//! all nodes, and its own check results.
 
 use super::{Check, CheckState, Checks, StateChange};
 use crate::config::FallAction;
@@ -7,8 +7,8 @@ use crate::health::check_id::CheckKey;
 use crate::health::votes::VoteState;
 
 impl Checks {
-    /// Makes the cluster's votes decide the groups' statuses from now on. The current statuses stay
-    /// until votes arrive.
+    /// Makes the cluster's health-check votes decide the groups' statuses from now on. The current
+    /// statuses stay until such votes arrive.
     pub fn follow_votes(&mut self) {
         self.follows_votes = true;
         if std::mem::take(&mut self.is_alone) {
@@ -26,13 +26,13 @@ impl Checks {
         self.take_own_results(|_, _| true)
     }
 
-    /// Uses this node's current results in place of the votes, on a node that is still in the
-    /// cluster but receives no votes. `last` is the last vote state that it received. Returns the
-    /// checks whose effective state has changed.
+    /// Uses this node's current results in place of the health-check votes, on a node that is still
+    /// in the cluster but receives no such votes. `last` holds the last votes that it received.
+    /// Returns the checks whose effective state has changed.
     ///
     /// These results may spread to all nodes, so they must not harm clients that are being served.
-    /// They can drain a group or bring it back. They cannot disable a group or give it a hold,
-    /// unless the check was already failing in `last`.
+    /// They can drain a group or bring it back. A check with `fall_action = "Disabled"` or
+    /// `rise = "manual"` takes its group out only if it was already failing in `last`.
     pub fn replace_votes(&mut self, last: &VoteState) -> Vec<StateChange> {
         self.follows_votes = true;
         self.take_own_results(|key, check| {
@@ -45,7 +45,7 @@ impl Checks {
     }
 
     /// Returns whether this node is still in the cluster, but uses its own results because it
-    /// receives no votes.
+    /// receives no health-check votes.
     pub(super) fn replaces_votes(&self) -> bool {
         self.follows_votes && self.is_alone
     }
@@ -76,7 +76,8 @@ impl Checks {
         changes
     }
 
-    /// Returns whether `votes` would disable a group because of a check that passes on this node.
+    /// Returns whether the cluster's health-check `votes` would disable a group because of a check
+    /// that passes on this node.
     pub fn would_be_disabled(&self, votes: &VoteState) -> bool {
         self.groups.iter().any(|(&id, group)| {
             group.checks.iter().any(|check| {

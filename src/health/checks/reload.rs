@@ -19,8 +19,8 @@ use super::{Check, CheckedGroup, CheckedTarget, Checks, Position, TargetKey, tim
 enum Previous<'a> {
     /// The previous check has the same definition, so the check continues with its whole state.
     Same(&'a Check),
-    /// A removed check sent and expected the same, and differed only in thresholds, times or
-    /// `fall_action`. The targets keep their states, but their counts of results in a row restart.
+    /// The previous check differed only in `rise`, `fall`, `interval`, `timeout` or `fall_action`.
+    /// The targets keep their states, but their counts of results in a row restart.
     OtherThresholds(&'a Check),
     None,
 }
@@ -98,9 +98,9 @@ impl Checks {
         let known = previous.target(target);
         let (key, probe, streak) = match (previous, known) {
             (Previous::Same(old), Some(known)) => {
-                // Reuse the probe only if all its settings are unchanged. An equal check id is not
-                // enough: the id covers neither the group's PROXY protocol header nor the content
-                // of a CA file.
+                // Reuse the prepared check (`Probe`) only if all its settings are unchanged. An
+                // equal check id is not enough: the id covers neither the group's PROXY protocol
+                // header nor the content of a CA file.
                 let is_same = known.probe.send_proxy == check.send_proxy
                     && known.probe.repeats_header == check.repeats_header
                     && old.definition == check.definition;
@@ -188,8 +188,8 @@ impl Checks {
         failing
     }
 
-    /// Recomputes the status of every group. Unless the cluster's votes apply, first makes each
-    /// check's own state the state that decides the status.
+    /// Recomputes the status of every group. The statuses follow this node's own results, unless
+    /// the cluster's health-check votes apply.
     pub(super) fn update_all(&mut self) {
         for group in self.groups.values_mut() {
             if !self.follows_votes {

@@ -525,7 +525,7 @@ impl Manual {
     }
 
     /// Records the space-separated `results`, in which `1+` is a pass of group 1 and `2-` is a
-    /// failure of group 2. Returns the groups that should now get a hold.
+    /// failure of group 2. Returns the groups that must now stay out until `tcpffee enable`.
     fn play(&mut self, results: &str) -> Vec<u32> {
         for result in results.split(' ').map(str::as_bytes) {
             let key = self.0.keys((result[0] - b'0').into())[0];

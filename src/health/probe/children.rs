@@ -58,8 +58,9 @@ fn kill_group(group: Pid) {
     let _ = process::kill_process_group(group, Signal::KILL);
 }
 
-/// Reaps exited orphans if this process is process 1. Stops at an exited program of a check, so
-/// that its exit status is not lost; [`finish`] then reaps the remaining orphans.
+/// Reaps exited orphans if this process is process 1. If the next exited child may be a check's
+/// program, returns without reaping it, so that its exit status is not lost. [`finish`] reaps that
+/// program and the remaining orphans later.
 pub(crate) fn reap_orphans() {
     if !process::getpid().is_init() {
         return;

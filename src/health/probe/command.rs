@@ -204,7 +204,7 @@ impl Program {
                 return has_ended;
             }
             if was_open && self.pipe.is_none() {
-                // poll soon: the program has closed its output, and is about to exit
+                // Poll again soon, because the program has closed its output and is about to exit.
                 pause = PAUSE.0;
             }
             let pipes = self.pipe.iter().map(|it| PollFd::new(it, PollFlags::IN));

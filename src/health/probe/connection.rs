@@ -35,8 +35,8 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    /// Connects within `timeout`, from the same source addresses as clients' connections. `runs`
-    /// counts the check's connects, so that they rotate through the source addresses.
+    /// Connects within `timeout`, from one of the `sources` (`bind_source`) if there are any.
+    /// `runs` counts the check's connects, so that they rotate through the source addresses.
     ///
     /// # Errors
     /// If the connect fails, returns the resulting outcome of the check.
@@ -94,9 +94,9 @@ impl Connection {
         let _ = rustix::net::shutdown(&self.socket, Shutdown::Write);
     }
 
-    /// Discards incoming data until the server closes the connection, for at most half of the
-    /// remaining time or one second. Closing with unread data would reset the connection, which
-    /// servers log as an error.
+    /// Discards incoming data until the server closes the connection. Closing with unread data
+    /// would reset the connection, which servers log as an error. Gives up after
+    /// `MAX_ANSWER_BYTES`, half of the remaining time, or one second, whichever comes first.
     pub fn wait_for_close(&self, deadline: Deadline) {
         let (deadline, mut buffer, mut total) = (deadline.halfway(), [0; 4096], 0);
         while total < MAX_ANSWER_BYTES
@@ -295,7 +295,8 @@ fn connect_to_unix(
         }
         sockopt::set_socket_timeout(socket, Timeout::Send, Some(left))?;
         match rustix::net::connect(socket, address) {
-            // Try again, because the deadline may not have passed yet if this process was paused.
+            // Try again, and let the loop check the deadline. A pause of this process postpones the
+            // deadline, so the socket's timeout may have expired too early.
             Err(Errno::INTR | Errno::AGAIN) => {}
             settled => return settled,
         }

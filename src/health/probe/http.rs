@@ -151,7 +151,7 @@ impl HttpProbe {
     }
 
     /// Sends the request. Returns the response's status, and as much of its body as arrived in
-    /// time.
+    /// time, up to `MAX_BODY_BYTES`.
     fn request(&self, transport: HttpTransport) -> Result<(u16, Vec<u8>), Error> {
         // Create a new agent for each run, because the agent owns the connection and closes it when
         // dropped.
@@ -249,8 +249,8 @@ struct HttpTransport {
     tls: Option<TlsSession>,
     deadline: Deadline,
     buffers: LazyBuffers,
-    /// The PROXY protocol header. It is sent with the first bytes of the request, and is empty
-    /// afterwards.
+    /// The PROXY protocol header. It is sent ahead of the request or the TLS handshake, and is
+    /// empty afterwards.
     header: Vec<u8>,
     /// Whether the request line must still be rewritten from `OPTIONS /` to `OPTIONS *`, which ureq
     /// cannot produce.
@@ -392,8 +392,8 @@ impl InterimResponses {
 }
 
 /// Returns the value of a check's `Host` header. A `Host` header that the check sets is used
-/// unchanged. Otherwise the value is `tls_name` or the configured target, followed by the port
-/// unless that is the default port.
+/// unchanged. Otherwise the value is `tls_name` or the configured target (`localhost` for a Unix
+/// socket), followed by the port unless that is the default port.
 pub(super) fn host(check: &HealthCheck, target: &TargetAddr) -> String {
     let mut headers = check.http.iter().flat_map(|http| &http.headers);
     if let Some((_, given)) = headers.find(|(name, _)| name.eq_ignore_ascii_case("Host")) {

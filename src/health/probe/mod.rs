@@ -43,7 +43,7 @@ pub const MAX_BODY_BYTES: usize = 64 * 1024;
 pub const MAX_ANSWER_BYTES: usize = 64 * 1024;
 
 /// A health check prepared for one target, which can be run repeatedly. Each run opens a new
-/// connection.
+/// connection, or starts the check's program anew.
 #[derive(Debug)]
 pub struct Probe {
     /// The PROXY protocol header that each connection starts with.
@@ -65,8 +65,9 @@ pub struct Probe {
 /// The result of checking one address of a target.
 struct AddressResult {
     outcome: Outcome,
-    /// The kind of response that the server gave. At this stage, [`Reply::Gone`] may mean only that
-    /// the check got no response; a separate connect to the host has yet to confirm it.
+    /// The kind of response that the server gave. Here [`Reply::Gone`] may merely mean that the
+    /// check got no response. `Probe::run_for` then confirms it with a separate TCP connect to the
+    /// server's host.
     reply: Reply,
 }
 
@@ -114,7 +115,7 @@ pub enum Failure {
     /// The target reset the connection before it had answered.
     #[error("reset the connection")]
     Reset,
-    /// The HTTP response has a different status than the check expects.
+    /// The check expects one particular HTTP status, and the response has a different status.
     #[error("answered {found}, expected {expected}")]
     Status {
         /// The status of the response.
@@ -184,8 +185,8 @@ pub enum NotRun {
     /// This host has run out of file descriptors, local ports or memory.
     #[error("{0}")]
     Local(Errno),
-    /// All local ports of this `bind_source` address are in use. The other `bind_source` addresses
-    /// had no free port a moment ago either.
+    /// This `bind_source` address has no free local port for the target. The other `bind_source`
+    /// addresses were unusable too, in this run or a moment earlier.
     #[error("bind_source: no port of {0} is left for connections to the target")]
     NoPort(IpAddr),
     /// This address of `bind_source` is not assigned to this host.
@@ -206,8 +207,9 @@ pub enum NotRun {
     /// The target had no address, or the timeout left no time to try an address.
     #[error("no address could be tried")]
     NoAddress,
-    /// A UDP check that expects no answer can fail only by an ICMP error, and the host's ICMP rate
-    /// limit may currently suppress that error.
+    /// The run is inconclusive. A UDP check that expects no answer fails only by an ICMP error, and
+    /// the server's host or a router may currently suppress that error because of its ICMP rate
+    /// limit.
     #[error("the host has just sent an ICMP error, and may not send another one yet")]
     IcmpLimit,
     /// The check failed, but this process was paused for the given time meanwhile, which may have
@@ -251,8 +253,8 @@ fn to_the_millisecond(duration: &Duration) -> f64 {
 }
 
 impl Probe {
-    /// Prepares `check` for one target. By default, the `Host` header of an HTTP check names the
-    /// target as configured, with the check's own `port` if it has one.
+    /// Prepares `check` for one target. For an HTTP check, the `Host` header is chosen by
+    /// `http::host`.
     pub fn new(check: &HealthCheck, target: &TargetAddr, send_proxy: Option<ProxyHeader>) -> Probe {
         let host = http::host(check, target);
         let method = match (&check.http, &check.command) {
@@ -281,7 +283,8 @@ impl Probe {
         }
     }
 
-    /// Runs the check once, within the check's timeout.
+    /// Runs the check once. The run ends within the check's timeout, plus a short extra wait if a
+    /// separate connect has to test whether the server's host is alive.
     ///
     /// Tries the `endpoints` in order, and uses the first that accepts the connection, as the proxy
     /// does for clients. Each endpoint gets an equal share of the remaining time. `udp` is the
@@ -298,15 +301,16 @@ impl Probe {
             let address = SocketAddr::new(ip_of(endpoints.first()?)?, udp?.configured.port()?);
             Some(HostProbe::start(address, sources, clock))
         };
-        // If the last run got no response, start a TCP connect now to test whether the host is
-        // alive. The test will probably be needed again, and running it alongside the check saves
-        // time.
+        // If the last run got no response, start the TCP connect that tests whether the server's
+        // host is alive. This run will probably need that test too, and starting it alongside the
+        // check saves time.
         let was_silent = self.last_runs().was_silent;
         let asked = was_silent.then(probe_host).flatten();
         let AddressResult { outcome, mut reply } =
             self.try_addresses(endpoints, udp, sources, clock);
-        // Skip the test of the host if a UDP check got an ICMP error. The error is conclusive, and
-        // the test would use up the host's next rate-limited ICMP error.
+        // Do not test the server's host with a TCP connect if a UDP check got an ICMP error. The
+        // error is conclusive, and the connect would use up the next ICMP error that the rate limit
+        // allows.
         let is_error = matches!(&outcome, Outcome::Failed(why) if why.is_icmp_error());
         let is_silent = reply == Reply::Gone && !(is_error && self.protocol == Protocol::Udp);
         if is_silent

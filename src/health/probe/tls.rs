@@ -302,9 +302,9 @@ impl ServerCertVerifier for Verifier {
             now,
             algorithms,
         ) {
-            // Accept a server certificate that is marked as an authority if the CA file contains
-            // it, because `openssl req -x509` marks self-signed certificates that way. Its dates
-            // have already been verified when this error occurs.
+            // Accept a server certificate that is marked as an authority, provided that the CA file
+            // contains that very certificate. `openssl req -x509` marks self-signed certificates
+            // that way. The certificate's dates have already been verified when this error occurs.
             Err(Error::InvalidCertificate(CertificateError::Other(other)))
                 if matches!(
                     other.0.downcast_ref(),

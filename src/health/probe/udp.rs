@@ -31,8 +31,7 @@ const ROUTER_GAP: Duration = Duration::from_secs(4);
 /// The facts that a check keeps from its last runs: the kind of response, and the last ICMP error.
 #[derive(Clone, Debug, Default)]
 pub(super) struct LastRuns {
-    /// The kind of response that the last run got. It is [`Reply::Negative`] after a run that
-    /// passed.
+    /// The kind of response that the last run got. It is meaningful only if that run failed.
     pub reply: Reply,
     /// Whether the last run got no response at all from the target's host.
     pub was_silent: bool,
@@ -68,8 +67,8 @@ impl LastRuns {
     }
 
     /// Returns whether a UDP check that expects no answer should skip this run. That is the case
-    /// for `ROUTER_GAP` after `fall` "unreachable" errors in a row. An earlier run would pass only
-    /// because the router rate-limits its ICMP errors.
+    /// for `ROUTER_GAP` after `fall` "unreachable" errors in a row. A run within that time could
+    /// pass wrongly, because the router rate-limits its ICMP errors.
     pub fn awaits_icmp_rate_limit(&self, address: SocketAddr, fall: u32, now: Millis) -> bool {
         self.error_of(address)
             .is_some_and(|it| it.unreachable >= fall && now < it.at + ROUTER_GAP)
@@ -78,8 +77,9 @@ impl LastRuns {
     /// Returns the outcome of a UDP run that got neither an answer nor an ICMP error. `refused_at`
     /// is when a client's session last got an ICMP error from the target.
     ///
-    /// A recent error of a session fails the run. If the recent error has already failed a run,
-    /// this run is inconclusive. Without a recent error, the run passes.
+    /// - If a session got an ICMP error within `ICMP_GAP`, this run fails.
+    /// - If the latest error within `ICMP_GAP` has already failed a run, this run is inconclusive.
+    /// - If there was no error within `ICMP_GAP`, this run passes.
     pub fn outcome_of_silence(
         &mut self,
         address: SocketAddr,
@@ -119,8 +119,8 @@ impl HostProbe {
         }
     }
 
-    /// Waits for the connect, and returns whether the host neither accepted nor refused it. Returns
-    /// `false` if this host could not even start the connect.
+    /// Waits for the connect, and returns whether the server's host neither accepted nor refused
+    /// it. Returns `false` if this host could not even start the connect.
     pub fn finds_host_gone(self) -> bool {
         let result = match self.socket {
             Ok(socket) => {

@@ -1,4 +1,5 @@
-//! Encodes the commands, replies and snapshots of the health votes: little-endian, without padding.
+//! Encodes the commands, replies and snapshots of the Raft group for health-check votes:
+//! little-endian, without padding.
 //!
 //! Lists must be sorted and free of duplicates; any other list is malformed. So each value has
 //! exactly one encoding.
@@ -123,7 +124,7 @@ pub(super) fn decode_reply(bytes: &[u8]) -> Result<Reply> {
     Ok(reply)
 }
 
-/// Encodes the vote state as the content of a Raft snapshot.
+/// Encodes the health-check votes and the agreed check states as the content of a Raft snapshot.
 pub(super) fn encode_state(state: &VoteState) -> Vec<u8> {
     let mut out = Vec::new();
     out.put_u16_le(STATE_VERSION);

@@ -1,4 +1,5 @@
-//! The commands that nodes write to the Raft log of the health votes, and the replies to them.
+//! The commands that nodes write to the Raft log of the health-check votes, and the replies to
+//! them.
 
 use std::collections::BTreeSet;
 
@@ -8,10 +9,10 @@ use tcpffee_raft::membership::MAX_MEMBERS;
 use crate::health::check_id::CheckKey;
 use crate::health::streak::CheckState;
 
-/// The version of the commands in the Raft log of the health votes.
+/// The version of the commands in the Raft log of the health-check votes.
 ///
-/// The next version must be 3. Each node announces the newest version that it understands, and some
-/// builds in use announce 2 although they understand only version 1.
+/// The next version must be 3, not 2. Each node announces the newest version that it understands,
+/// and some builds in use announce 2 although they understand only version 1.
 pub const VERSION: u16 = 1;
 
 /// The maximum number of checks in one command. A node with more checks sends several commands.
@@ -24,7 +25,7 @@ pub const MAX_CHECKS_OF_NODE: usize = 4096 * 64;
 /// The maximum number of nodes in one command or snapshot.
 pub const MAX_NODES: usize = MAX_MEMBERS;
 
-/// A command in the Raft log of the health votes.
+/// A command in the Raft log of the health-check votes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
     /// Registers a node's process as a voter on health checks. It replaces everything that the node
@@ -38,8 +39,8 @@ pub enum Command {
         /// checks follow in [`Command::ChangeVotes`].
         checks: Vec<(CheckKey, CheckState)>,
     },
-    /// Reports changes of a node's checks. It has no effect unless the sending process is
-    /// registered.
+    /// Reports changed states of a node's health checks. It has no effect unless the sending
+    /// process has registered with [`Command::Register`].
     ChangeVotes {
         /// The node whose checks have changed.
         node: NodeId,
@@ -49,8 +50,8 @@ pub enum Command {
         /// There are at most [`MAX_CHECKS`] entries.
         changes: Vec<(CheckKey, Option<CheckState>)>,
     },
-    /// Sets which nodes are alive, as seen by the leader. All other nodes are unregistered, so
-    /// their votes are ignored.
+    /// Sets which nodes are alive, as seen by the leader. The health-check votes of all other nodes
+    /// are ignored until those nodes send [`Command::Register`] again.
     SetAlive {
         /// The leader, and the nodes that it has recently received messages from.
         nodes: BTreeSet<NodeId>,
@@ -71,7 +72,8 @@ pub struct Reply {
 pub enum ReplyStatus {
     /// The command took effect.
     Done,
-    /// The command was ignored, because the sender is not a member or has to register first.
+    /// The command was ignored, because the sender is not a member, or has to send
+    /// [`Command::Register`] first.
     NotRegistered,
     /// Some checks were not added, because the node would exceed [`MAX_CHECKS_OF_NODE`].
     TooMany,

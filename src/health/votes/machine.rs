@@ -1,4 +1,5 @@
-//! The Raft state machine of the health votes. It applies the log's entries to the [`VoteState`].
+//! The Raft state machine of the health-check votes. It applies the log's entries to the
+//! [`VoteState`].
 
 use std::io::{self, Read};
 
@@ -14,8 +15,8 @@ use super::state::VoteState;
 /// The size of the pieces in which a snapshot is passed to Raft.
 const PIECE_BYTES: usize = 64 * 1024;
 
-/// Creates the Raft state machine of the health votes, with an empty state. The machine publishes
-/// each new state in `shared`.
+/// Creates the Raft state machine of the health-check votes, with an empty state. The machine
+/// publishes each new state in `shared`.
 pub fn machine(shared: &SharedVotes) -> Box<dyn StateMachine> {
     shared.set_state(VoteState::default());
     shared.set_leader_term(None);
@@ -93,8 +94,8 @@ impl StateMachine for Machine {
     }
 }
 
-/// A Raft snapshot of the votes. It is encoded only when first read, so that the reading thread
-/// does that work.
+/// A Raft snapshot of the health-check votes. It is encoded only when first read, so that the
+/// reading thread does that work.
 enum Snapshot {
     State(VoteState),
     Encoded { bytes: Vec<u8>, read: usize },

@@ -26,11 +26,11 @@ mod command; // the commands that nodes write to the Raft log
 pub mod exercise; // tests with random input, also used by the fuzzer
 mod machine; // the Raft state machine, which applies the log
 mod node; // decides, without I/O, what a node reports
-mod offer; // reports whether a node can take the traffic, in the form of votes
+mod offer; // reports whether a node can serve clients, encoded as health-check votes
 mod proposal; // sends proposals, one at a time
-mod shared; // the vote data that a node's threads share
-mod state; // stores the votes, and computes the majority
-mod voter; // the thread that reports this node's votes and applies the outcome
+mod shared; // the data about health-check votes that a node's threads share
+mod state; // stores the health-check votes, and computes the majority
+mod voter; // the thread that reports this node's check states and applies the agreed states
 
 #[cfg(test)]
 mod tests;

@@ -1,6 +1,6 @@
-//! The decisions that a node makes about the health votes: which of its own votes to report, which
-//! nodes to report as alive while it leads, and when to warn about a lasting disagreement with the
-//! cluster.
+//! The decisions that a node makes about the health-check votes: which of its own check states to
+//! report, which nodes to report as alive while it leads, and when to warn about a lasting
+//! disagreement with the cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -20,12 +20,12 @@ use super::state::VoteState;
 /// long.
 pub(super) const MAX_SILENCE: Duration = Duration::from_secs(3);
 
-/// Returns the command that brings this node's votes in the Raft log up to date with `own`, its
-/// current check states. Returns `None` if the log is up to date, or if the node is not a member.
+/// Returns the command that brings the Raft log up to date with `own`, this node's current check
+/// states. Returns `None` if the log is up to date, or if the node is not a member.
 ///
 /// The command is computed from the log's state alone, without a record of what was sent. So the
-/// missing votes are sent again if a proposal is lost, the leader changes, or the node's
-/// registration ends.
+/// missing states are sent again if a proposal is lost, the leader changes, or the leader has
+/// considered this node dead.
 pub(super) fn pending_votes(
     state: &VoteState,
     node: NodeId,
@@ -58,8 +58,9 @@ pub(super) fn pending_votes(
     })
 }
 
-/// Returns the members that the leader considers alive. A member becomes alive when the leader
-/// receives a message from it, and stays alive until it has been silent for [`MAX_SILENCE`].
+/// Returns the members that the leader considers alive, including the leader itself. A member
+/// becomes alive when the leader receives a message from it, and stays alive until it has been
+/// silent for [`MAX_SILENCE`].
 pub(super) fn live_members(
     state: &VoteState,
     leader: NodeId,
@@ -75,16 +76,16 @@ pub(super) fn live_members(
     members.filter(|&node| is_alive(node)).collect()
 }
 
-/// Tracks the checks whose state on this node differs from the result of the cluster's vote, and
-/// when each difference began.
+/// Tracks the health checks whose state on this node differs from the state that the cluster has
+/// agreed on, and when each difference began.
 #[derive(Debug, Default)]
 pub(super) struct Disagreements {
     since: BTreeMap<CheckKey, Millis>,
 }
 
 impl Disagreements {
-    /// Compares this node's check states, `own`, with the results of the cluster's vote. Records
-    /// when each disagreement began, and forgets disagreements that have ended.
+    /// Compares this node's check states, `own`, with the states that the cluster has agreed on.
+    /// Records when each disagreement began, and forgets disagreements that have ended.
     pub fn update(&mut self, state: &VoteState, own: &BTreeMap<CheckKey, CheckState>, now: Millis) {
         let differs = |key: CheckKey, seen: CheckState| {
             let verdict = state.verdict(key);
@@ -100,8 +101,8 @@ impl Disagreements {
     }
 
     /// Returns a warning if `seen`, this node's state of a check, has differed from the cluster's
-    /// vote for longer than `(fall + rise) × interval`. Returns `None` unless another live node
-    /// agrees with the result of the vote.
+    /// agreed state for longer than `(fall + rise) × interval`. Returns `None` unless another live
+    /// node reports the agreed state.
     pub fn message(
         &self,
         state: &VoteState,

@@ -1,8 +1,9 @@
-//! A node's *offer* to take the traffic: a report that the node serves clients, with the groups
-//! that it cannot reach.
+//! A node's *offer*: its report to the cluster that it can serve clients, with the groups that it
+//! cannot reach. The nodes use the offers to decide which of them are ready for traffic.
 //!
-//! An offer is written to the Raft log as votes on two reserved check ids. So an offer expires like
-//! any vote when its node goes silent, and older versions store it but ignore it.
+//! An offer is written to the Raft log as health-check votes on two reserved check ids. So an offer
+//! expires like any such vote when its node goes silent. Nodes of older versions store it but
+//! ignore it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,27 +16,28 @@ use crate::health::streak::CheckState;
 use super::command::MAX_CHECKS_OF_NODE;
 use super::state::{NodeReport, VoteState};
 
-/// The reserved key on which a node votes to report that it serves clients. It is the greatest key,
-/// so it arrives last if a report is split into several commands.
+/// The key of a pseudo health check. A node reports this check as passing while the node can serve
+/// clients. It is the greatest key, so it arrives last if the node's check states are split into
+/// several commands.
 const SERVES: CheckKey = CheckKey {
     group: StickId(u32::MAX),
     check: CheckId(u64::MAX),
 };
-/// The reserved check id on which a node votes to report that it cannot reach a group. The group is
-/// the other half of the `CheckKey`.
+/// The id of a pseudo health check. A node reports this check as failing for each group that it
+/// cannot reach.
 const UNREACHABLE: CheckId = CheckId(u64::MAX - 1);
 
-/// The nodes that serve clients, each with the groups that it cannot reach.
+/// The nodes that can serve clients, each with the groups that it cannot reach.
 pub(crate) type Offers = BTreeMap<NodeId, BTreeSet<StickId>>;
 
-/// This node's report to the cluster of whether it can take the traffic.
+/// This node's report to the cluster of whether it can serve clients.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Offer {
-    /// This process has not decided yet. The previous process's report stays in force, so that an
-    /// upgrade changes nothing for other nodes.
+    /// This process has not yet decided whether it can serve clients. The previous process's report
+    /// stays in force, so that an upgrade changes nothing for other nodes.
     #[default]
     Undecided,
-    /// This node cannot take the traffic, so other nodes must not rely on it.
+    /// This node cannot serve clients, so other nodes must not rely on it.
     Withdrawn,
     Serves {
         unreachable: BTreeSet<StickId>,
@@ -43,8 +45,9 @@ pub(crate) enum Offer {
 }
 
 impl Offer {
-    /// Adds this offer to take the traffic to the node's `votes`, as votes on reserved check ids.
-    /// Adds nothing if the votes would then exceed `MAX_CHECKS_OF_NODE`.
+    /// Encodes whether this node can serve clients as pseudo health checks, and adds them to
+    /// `votes`, the check states that the node reports. Adds nothing if `votes` would then exceed
+    /// `MAX_CHECKS_OF_NODE`.
     pub(super) fn add_to(
         &self,
         votes: &mut BTreeMap<CheckKey, CheckState>,
@@ -77,8 +80,9 @@ impl NodeReport {
 }
 
 impl VoteState {
-    /// Returns the live nodes that offer to take the traffic, each with the groups that it cannot
-    /// reach. This node, `own`, is treated as alive even if the log does not show that yet.
+    /// Returns the live nodes that have reported that they can serve clients, each with the groups
+    /// that it cannot reach. This node, `own`, is treated as alive even if the log does not show
+    /// that yet.
     pub(crate) fn offers(&self, own: NodeId) -> Offers {
         let live = self
             .votes(SERVES)

@@ -1,5 +1,5 @@
-//! Sends proposals to the Raft log of the health votes, one at a time. The next proposal waits
-//! until this node has applied the previous proposal, or the previous proposal has failed.
+//! Sends proposals to the Raft log of the health-check votes, one at a time. The next proposal
+//! waits until this node has applied the previous proposal, or the previous proposal has failed.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,4 @@
-//! The data about health votes that the threads of a node share.
+//! The data about health-check votes that the threads of a node share.
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -18,27 +18,29 @@ use super::node::Disagreements;
 use super::offer::Offer;
 use super::state::VoteState;
 
-/// The data about health votes that the threads of a node share. The Raft state machine and the
-/// vote thread write it; the scheduler and statistics read it. Clones refer to the same data.
+/// The data about health-check votes that the threads of a node share. The Raft state machine and
+/// the vote thread write it; the scheduler and statistics read it. Clones refer to the same data.
 #[derive(Clone)]
 pub struct SharedVotes(Arc<Shared>);
 
 struct Shared {
     node: NodeId,
-    /// The vote state after the last log entry that this node has applied.
+    /// The health-check votes as of the last log entry that this node's state machine has applied.
     state: ArcSwap<VoteState>,
-    /// The vote state that was last applied to this node's checks. It lags behind `state` while
-    /// this node's log is not up to date.
+    /// The health-check votes that this node's checks currently follow. They lag behind `state`
+    /// while this node's log is not up to date. `None` at the start, and while the node uses its
+    /// own results.
     applied: ArcSwapOption<VoteState>,
-    /// The term in which this node leads the Raft group of the health votes, or 0 if it is not the
-    /// leader.
+    /// The term in which this node leads the Raft group of the health-check votes, or 0 if it is
+    /// not the leader.
     leader_term: AtomicU64,
     phase: SharedPhase,
-    /// Whether this node has stopped waiting for health votes: it still receives the stick table's
-    /// log, but has long received no log of the votes.
+    /// Whether this node has stopped waiting for health-check votes. It still receives the stick
+    /// table's Raft log, but has long received nothing from the separate Raft group for health
+    /// checks.
     are_missing: AtomicBool,
-    /// Whether the votes in the log would disable a group because of a check that passes on this
-    /// node. It is updated only while this node uses its own results.
+    /// Whether the health-check votes in the log would disable a group because of a check that
+    /// passes on this node. It is updated only while this node uses its own results.
     are_outdated: AtomicBool,
     disagreements: Mutex<Disagreements>,
     offer: ArcSwap<Offer>,
@@ -49,13 +51,13 @@ struct Shared {
 }
 
 impl SharedVotes {
-    /// Creates the shared vote data for the node with this id, without any votes yet.
+    /// Creates the shared data for the node with this id, without any health-check votes yet.
     pub fn new(node: NodeId) -> SharedVotes {
         SharedVotes::in_phase(node, SharedPhase::default())
     }
 
-    /// Creates the shared vote data like [`SharedVotes::new`]. `phase` shows the vote thread when
-    /// this node serves without a leader and must use its own results.
+    /// Creates the shared data like [`SharedVotes::new`]. `phase` indicates when this node serves
+    /// clients without a leader, and must therefore use its own check results.
     pub(crate) fn in_phase(node: NodeId, phase: SharedPhase) -> SharedVotes {
         let (wake, woken) = bounded(1);
         SharedVotes(Arc::new(Shared {
@@ -78,7 +80,8 @@ impl SharedVotes {
         self.0.node
     }
 
-    /// Returns the vote state after the last log entry that this node has applied.
+    /// Returns the health-check votes as of the last log entry that this node's state machine has
+    /// applied.
     pub fn state(&self) -> Arc<VoteState> {
         self.0.state.load_full()
     }
@@ -88,26 +91,26 @@ impl SharedVotes {
         self.wake();
     }
 
-    /// Returns the vote state that was last applied to this node's checks. To act on the result,
-    /// hold the checks' write lock (`SharedChecks::write`).
+    /// Returns the health-check votes that this node's checks currently follow, if any. To act on
+    /// the result, hold the checks' write lock (`SharedChecks::write`).
     pub(in crate::health) fn applied(&self) -> Option<Arc<VoteState>> {
         self.0.applied.load_full()
     }
 
-    /// Records that `state` has been applied to this node's checks. Call this only while holding
-    /// the checks' write lock (`SharedChecks::write`).
+    /// Records that this node's checks now follow the health-check votes in `state`. Call this only
+    /// while holding the checks' write lock (`SharedChecks::write`).
     pub(super) fn set_applied(&self, state: Arc<VoteState>) {
         self.0.applied.store(Some(state));
     }
 
-    /// Records that this node's checks no longer follow any vote state, because the node uses its
-    /// own results.
+    /// Records that this node's checks no longer follow the cluster's health-check votes, because
+    /// the node uses its own results.
     pub(super) fn clear_applied(&self) {
         self.0.applied.store(None);
     }
 
-    /// Returns whether this node is in a phase without a leader, in which its own check results
-    /// replace the votes.
+    /// Returns whether this node has no leader, and therefore uses its own check results instead of
+    /// the cluster's health-check votes.
     pub(super) fn is_alone(&self) -> bool {
         self.0.phase.get().decides_alone()
     }
@@ -121,8 +124,8 @@ impl SharedVotes {
         self.wake();
     }
 
-    /// Returns whether the votes in the log would disable a group because of a check that passes on
-    /// this node. The value is updated only while this node uses its own results.
+    /// Returns whether the health-check votes in the log would disable a group because of a check
+    /// that passes on this node. The value is updated only while this node uses its own results.
     pub(crate) fn are_outdated(&self) -> bool {
         self.0.are_outdated.load(Ordering::Acquire)
     }
@@ -131,8 +134,8 @@ impl SharedVotes {
         self.0.are_outdated.store(are_outdated, Ordering::Release);
     }
 
-    /// Returns the term in which this node leads the Raft group of the health votes, or `None` if
-    /// it is not the leader.
+    /// Returns the term in which this node leads the Raft group of the health-check votes, or
+    /// `None` if it is not the leader.
     pub(super) fn leader_term(&self) -> Option<Term> {
         match self.0.leader_term.load(Ordering::Acquire) {
             0 => None,
@@ -157,8 +160,9 @@ impl SharedVotes {
         }
     }
 
-    /// Wakes the vote thread. Call this when the node's phase, one of its checks, or the vote state
-    /// has changed.
+    /// Wakes the thread that reports and applies health-check votes. Call this when one of the
+    /// node's checks or the [`VoteState`] has changed, or when the node starts or stops serving
+    /// without a leader.
     pub(crate) fn wake(&self) {
         // Ignore a full channel: it means that a wake-up is already pending.
         let _ = self.0.wake.try_send(());
@@ -169,7 +173,7 @@ impl SharedVotes {
     }
 
     /// Returns a warning if `seen`, this node's state of a check, has differed from the cluster's
-    /// vote for a long time.
+    /// agreed state for a long time.
     pub(in crate::health) fn disagreement(
         &self,
         key: CheckKey,

@@ -40,21 +40,24 @@ pub struct VoteState {
 pub(super) struct NodeReport {
     /// A random number that identifies the reporting process. It changes at each start.
     pub boot: u64,
-    /// Whether the node's votes are valid. This becomes false when the leader stops considering the
-    /// node alive, and stays false until the node registers again.
+    /// Whether the node's reported check states may count as health-check votes. This becomes false
+    /// when the leader stops considering the node alive, and stays false until the node sends
+    /// [`Command::Register`] again.
     pub is_registered: bool,
     /// The state of each of the node's checks, according to that node's own results.
     pub checks: BTreeMap<CheckKey, CheckState>,
 }
 
-/// One member's vote on a check.
+/// One cluster member's vote on a health check: whether the check is passing or failing on that
+/// member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Vote {
-    /// The member that cast the vote.
+    /// The member that has reported the check's state.
     pub node: NodeId,
     /// The state that the member last reported for the check.
     pub state: CheckState,
-    /// Whether the vote is counted, which requires that the member is alive and registered.
+    /// Whether this state counts towards the cluster's majority. The member must be alive, and must
+    /// have reported its checks anew since the leader last considered it dead.
     pub counts: bool,
 }
 
@@ -65,7 +68,8 @@ impl VoteState {
         self.verdicts.get(&key).copied()
     }
 
-    /// Returns the vote of each member that has this check, sorted by node id.
+    /// Returns the state that each member has reported for this health check, sorted by node id.
+    /// Members without the check are left out.
     pub fn votes(&self, key: CheckKey) -> impl Iterator<Item = Vote> + '_ {
         self.reports.iter().filter_map(move |(&node, report)| {
             Some(Vote {
@@ -76,7 +80,7 @@ impl VoteState {
         })
     }
 
-    /// Formats the counted votes on a check for messages, such as
+    /// Formats the health-check votes that count for this check, for messages. An example is
     /// `failing on 02:…:01, 02:…:02; passing on 02:…:03`.
     pub fn summary(&self, key: CheckKey) -> String {
         let nodes_with = |state: CheckState| {
@@ -118,7 +122,7 @@ impl VoteState {
         }
     }
 
-    /// Applies a new Raft membership, and forgets the votes of removed nodes.
+    /// Applies a new Raft membership, and forgets the health-check votes of removed nodes.
     pub(super) fn set_members(&mut self, membership: &Membership) {
         self.members = membership.members.keys().copied().collect();
         let members = &self.members;
@@ -196,8 +200,8 @@ impl VoteState {
         self.recount(keys);
     }
 
-    /// Recounts the votes on these checks and updates their agreed states. Forgets a check that no
-    /// member has any more.
+    /// Recounts the health-check votes for `keys`, and updates the agreed state of each of these
+    /// checks. Forgets a check that no member has any more.
     fn recount(&mut self, keys: impl IntoIterator<Item = CheckKey>) {
         for key in keys {
             let Some(&before) = self.verdicts.get(&key) else {
@@ -215,8 +219,9 @@ impl VoteState {
         }
     }
 
-    /// Returns a check's agreed state after counting the current votes: `before`, unless a majority
-    /// of the live nodes with the check disagrees. Returns `None` if no member has the check.
+    /// Returns the state that the cluster now agrees on for a health check. The state stays
+    /// `before`, unless more than half of the live nodes with that check report the other state.
+    /// Returns `None` if no member has the check.
     fn new_verdict(&self, key: CheckKey, before: CheckState) -> Option<CheckState> {
         let (mut is_known, mut live_nodes, mut against) = (false, 0, 0);
         for vote in self.votes(key) {

@@ -1,5 +1,5 @@
-//! The vote thread. It reports this node's check results to the Raft log, and applies the results
-//! of the cluster's vote to this node's checks.
+//! The vote thread. It reports this node's health check states to the Raft log, and applies the
+//! states that the cluster has agreed on to this node's checks.
 
 use std::fmt;
 use std::io;
@@ -27,21 +27,21 @@ use super::shared::SharedVotes;
 /// The interval at which the leader checks which nodes are alive. The vote thread also does its
 /// other work at least this often, even without a wake-up.
 const TICK: Duration = Duration::from_millis(500);
-/// The timeout for a proposal that reports this node's votes.
+/// The timeout for a proposal that reports this node's health check states.
 const VOTES_TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout for a proposal that reports which nodes are alive. It is short, because that list is
 /// soon outdated.
 const ALIVE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Connects the health checks to the Raft group of the votes. If it is passed in [`Dependencies`],
-/// the nodes' votes decide the groups' statuses.
+/// Connects the health checks to the Raft group in which the nodes vote on them. If it is passed in
+/// [`Dependencies`], the majority of the nodes decides the groups' statuses.
 #[derive(Clone)]
 pub struct HealthVotes {
     shared: SharedVotes,
     handle: Handle,
 }
 
-/// A handle to the running vote thread.
+/// A handle to the running thread that reports and applies health-check votes.
 pub(in crate::health) struct VoteThread {
     pub shared: SharedVotes,
     /// The vote thread stops when this sender is dropped.
@@ -56,8 +56,8 @@ struct Voter {
     boot: u64,
     checks: Arc<SharedChecks>,
     on_change: OnChange,
-    /// This node's lease in the Raft group of the votes. It is valid only while this node's log is
-    /// up to date.
+    /// This node's lease in the Raft group of the health-check votes. The lease is valid only while
+    /// this node's copy of that log is up to date.
     lease: LeaseReader,
     votes: Proposer,
     alive: Proposer,
@@ -69,13 +69,14 @@ struct Voter {
 }
 
 impl HealthVotes {
-    /// Combines the shared vote data with a Raft group. The state machine of `handle`'s group must
-    /// have been created by [`machine`](super::machine()) from the same `shared`.
+    /// Combines the shared data about health-check votes with a Raft group. The state machine of
+    /// `handle`'s group must have been created by [`machine`](super::machine()) from the same
+    /// `shared`.
     pub fn new(shared: SharedVotes, handle: Handle) -> HealthVotes {
         HealthVotes { shared, handle }
     }
 
-    /// Starts the vote thread.
+    /// Starts the thread that reports and applies health-check votes.
     ///
     /// # Errors
     /// Fails if the system cannot start a thread.
@@ -114,7 +115,8 @@ impl HealthVotes {
 }
 
 impl VoteThread {
-    /// Stops the vote thread and waits for it. Votes that have not been proposed yet are dropped.
+    /// Stops the vote thread and waits for it. Check states that have not been proposed to the Raft
+    /// log yet are dropped.
     pub fn stop(self) {
         drop(self.stop);
         // Ignore the result of the join, because a panic in any thread ends the whole process.
@@ -163,9 +165,9 @@ impl Voter {
         self.shared.set_outdated(are_outdated);
     }
 
-    /// Applies the latest results of the cluster's vote to this node's checks. Does nothing unless
+    /// Applies the states that the cluster has agreed on to this node's checks. Does nothing unless
     /// this node's log is up to date, so that a node that is replaying or catching up does not
-    /// apply outdated results.
+    /// apply outdated states.
     fn apply_verdicts(&self) {
         if self.lease.until(boot_time()).is_none() {
             return;
@@ -186,7 +188,7 @@ impl Voter {
         self.shared.set_applied(state);
     }
 
-    /// Proposes those of this node's votes that the Raft log does not have yet.
+    /// Proposes the check states of this node that the Raft log does not have yet.
     fn report_votes(&mut self) {
         let now = Instant::now();
         let mut own = self.checks.read().states();
@@ -224,8 +226,8 @@ impl Voter {
             return;
         };
         let mut status = self.handle.status();
-        // Treat a node whose connection for proposals is down as silent. That node could withdraw
-        // neither its votes nor its offer to take the traffic.
+        // Treat a peer as silent if the connection that carries its proposals is down. That peer
+        // could correct neither its check states nor its report that it can serve clients.
         for peer in &status.peers {
             let [_, proposals] = &peer.incoming;
             if !matches!(proposals.state, LinkState::Connected { .. }) {

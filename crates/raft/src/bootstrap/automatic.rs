@@ -31,7 +31,7 @@ pub enum BootstrapState {
 pub enum Obstacle {
     /// This node is not in its own list of peers.
     Unlisted,
-    /// This peer is not connected, or has not sent its report yet.
+    /// The peer with this id is not connected, or has not yet reported its configuration and store.
     Waiting(NodeId),
     /// A peer's list of configured peers differs from this node's list.
     OtherList {

@@ -17,8 +17,9 @@ pub const GENESIS: Index = Index(1);
 pub struct InitialCluster {
     /// The id of the new cluster.
     pub cluster: ClusterId,
-    /// The cluster's first membership. It records the incarnation of each voter that has sent a
-    /// report.
+    /// The cluster's first membership. It records the incarnation (process run) of each member that
+    /// is connected and belongs to no other cluster. The creating node's incarnation is always
+    /// recorded.
     pub membership: Arc<Membership>,
     /// The content that the cluster's log starts with.
     pub log: InitialLog,
@@ -52,8 +53,8 @@ pub enum RejectReason {
     /// later.
     #[error("this node is not a voter in it")]
     NotAVoter,
-    /// The initial cluster names a different store for this node, so the node's disk has been wiped
-    /// since.
+    /// The initial cluster names a different store id for this node. So the node's disk has been
+    /// wiped since the initial cluster was created.
     #[error("it names store {named} for this node, which has another store now")]
     OtherStore {
         /// The store that the initial cluster names for this node.
@@ -63,7 +64,7 @@ pub enum RejectReason {
     /// lack votes or entries that the node has acknowledged.
     #[error("it names start {named} of this node's store, so the store is an older copy")]
     OlderCopy {
-        /// The store's start count as recorded in the initial cluster.
+        /// How many times the node had started on this store, according to the initial cluster.
         named: u64,
     },
     /// This node already belongs to a different cluster, which has this id.
@@ -88,9 +89,9 @@ impl InitialCluster {
     /// Rebuilds the initial cluster from a recovered log, so that a restarted node can forward it
     /// to peers.
     ///
-    /// Returns `None` unless the first membership is the log's only entry. A longer log has had a
-    /// leader, which replicates the log to the remaining nodes. Also, the first entry of a
-    /// continued log is the initial cluster of an older cluster.
+    /// Returns `None` unless the first membership is the log's only entry. A longer log needs no
+    /// forwarding: either it has had a leader, which replicates it, or it continues the log of an
+    /// older cluster.
     pub fn of_log(cluster: ClusterId, recovered: &Recovered) -> Option<InitialCluster> {
         let [first] = recovered.entries.as_slice() else {
             return None;
@@ -109,8 +110,9 @@ impl InitialCluster {
     /// Checks whether node `id`, with this incarnation and these configured peers, may accept the
     /// initial cluster. Both the sender and the receiver run this check.
     ///
-    /// The node may accept even if it has restarted on the same store since its report, because it
-    /// had not voted or acknowledged anything before the restart.
+    /// The node may accept even if it has restarted since the initial cluster was created, provided
+    /// that it has the same store. That is safe, because the node had not voted or acknowledged
+    /// anything before the restart.
     ///
     /// # Errors
     /// Returns the reason why the node must reject the initial cluster.
@@ -143,8 +145,9 @@ impl InitialCluster {
         Ok(())
     }
 
-    /// Returns the position of the log entry that holds the first membership. For a continued log,
-    /// the term is only a lower bound: the exact term is chosen when the entry is written.
+    /// Returns the position of the log entry that holds the first membership. If the cluster
+    /// continues an older log, the term is only a lower bound: the exact term is chosen when the
+    /// entry is written.
     pub(super) fn first_position(&self) -> Position {
         let term = match self.log {
             InitialLog::Empty | InitialLog::Seed => Term(1),

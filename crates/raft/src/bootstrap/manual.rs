@@ -66,11 +66,13 @@ pub struct FormPlan {
 pub struct NodeSummary {
     /// The id of the described node.
     pub node: NodeId,
-    /// The content of the node's store, or `None` if the node has sent no report.
+    /// The content of the node's store, or `None` if the node is not connected or has not reported
+    /// its store yet.
     pub content: Option<StoreContent>,
     /// The node's cluster, if the node rejects connections because it belongs to that cluster.
     pub other_cluster: Option<ClusterId>,
-    /// Whether the described node has the same list of peers as the node that made the plan.
+    /// Whether the described node has reported the same list of peers as the node that made the
+    /// plan.
     pub same_list: bool,
 }
 
@@ -134,13 +136,15 @@ pub enum CannotForm {
 /// Data that `tcpffee cluster form` may lose, or a node that needs manual work afterwards.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Loss {
-    /// This peer has sent no report, so the new cluster cannot use the peer's data.
+    /// The peer with this id is not connected or has not reported its store, so the new cluster
+    /// cannot use the peer's data.
     Missing(NodeId),
-    /// Another node's log becomes invalid, and must be moved away before that node can join.
+    /// Another node has a log that the new cluster will not use. An operator must move that log
+    /// away before the node can join.
     Log {
-        /// The node whose log becomes invalid.
+        /// The node that has the unused log.
         node: NodeId,
-        /// The cluster that the invalid log belongs to.
+        /// The cluster that the unused log belongs to.
         cluster: ClusterId,
     },
     /// The new cluster does not use another node's table from running standalone.
@@ -150,8 +154,8 @@ pub enum Loss {
         /// The number of entries in the unused table.
         entries: u64,
     },
-    /// This node's log ends at this position. Any later entries that other nodes have acknowledged
-    /// are lost.
+    /// This node's log ends at this position. Any later entries that only other nodes have are
+    /// lost.
     After(Position),
 }
 

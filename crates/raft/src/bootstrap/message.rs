@@ -42,7 +42,8 @@ pub enum Message {
 /// restarts or disconnects.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct NodeInfo {
-    /// The peers in the sender's configuration, and the newest command version that it supports.
+    /// The peers in the sender's configuration, and the newest version of state machine commands
+    /// that the sender supports.
     pub statement: Statement,
     /// The content of the sender's store.
     pub content: StoreContent,

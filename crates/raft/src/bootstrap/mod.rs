@@ -9,8 +9,8 @@
 //! The initiator creates an [`InitialCluster`] (a cluster id and the first membership), writes it
 //! to disk, and sends it to the other nodes. A node that has stored the initial cluster may vote in
 //! that cluster, and forwards the initial cluster. An initiator with a standalone table is the only
-//! voter at first; as leader it replicates the table to the other nodes. In all other cases an
-//! operator has to create the cluster (see `manual.rs`).
+//! voter at first; as leader it replicates the table to the other nodes. If no node can become the
+//! initiator, an operator has to create the cluster (see `manual.rs`).
 //!
 //! # Why there are never two clusters
 //!
@@ -72,14 +72,15 @@ pub use message::{LogInfo, MAX_MESSAGE_BYTES, Message, NodeInfo, StoreContent};
 /// that the peer still lacks is repeated at the same interval.
 pub const REPEAT_MS: u64 = 500;
 
-/// The arguments of [`Bootstrap::new`]: this node's identity, configuration and stored state.
+/// The arguments of [`Bootstrap::new`]: this node's id, configuration and stored state.
 #[derive(Clone, Debug)]
 pub struct Start {
     /// The id of this node.
     pub id: NodeId,
     /// The current incarnation (process run) of this node.
     pub incarnation: Incarnation,
-    /// The peers in this node's configuration, and the newest command version that it supports.
+    /// The peers in this node's configuration, and the newest version of state machine commands
+    /// that this node supports.
     pub statement: Statement,
     /// The content of this node's store at the start. It must not be [`LocalState::Accepted`].
     pub state: LocalState,
@@ -121,9 +122,9 @@ pub enum Effect {
     },
     /// Write the initial cluster to disk, then call [`Bootstrap::persisted`].
     ///
-    /// First write the cluster id into the store's identity, then write the log ([`InitialLog`]). A
-    /// store with a cluster id but no log is treated as empty. For [`InitialLog::Continued`], stop
-    /// the running Raft core before writing.
+    /// First write the cluster id into the store's identity file, then write the log
+    /// ([`InitialLog`]). A store with a cluster id but no log is treated as empty. For
+    /// [`InitialLog::Continued`], stop the running Raft core before writing.
     Persist(InitialCluster),
     /// Log that this node has rejected an initial cluster sent by a peer.
     Rejected {
@@ -136,12 +137,13 @@ pub enum Effect {
     },
 }
 
-/// The connection state and the latest report of one configured peer.
+/// The connection state of one configured peer, and the latest [`NodeInfo`] that it has sent.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 struct Peer {
     /// The peer's incarnation (process run), or `None` while the peer is not connected.
     incarnation: Option<Incarnation>,
-    /// The latest report from the peer's current incarnation.
+    /// The latest report of the peer's configuration and store. It is dropped when the peer
+    /// disconnects or restarts.
     info: Option<NodeInfo>,
     /// The peer's cluster, if the peer rejected the handshake because it belongs to that cluster.
     other_cluster: Option<ClusterId>,
@@ -152,7 +154,7 @@ struct Peer {
 /// The state machine with which one node takes part in creating a cluster.
 ///
 /// It stays in use after the cluster exists: it sends the initial cluster to peers that lack it,
-/// and handles `tcpffee cluster form` using the peers' reports.
+/// and handles `tcpffee cluster form` using each peer's [`NodeInfo`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Bootstrap {
     id: NodeId,
@@ -167,8 +169,8 @@ pub struct Bootstrap {
 }
 
 impl Bootstrap {
-    /// Creates the state machine. Call [`Bootstrap::effects`] right away, because a node without
-    /// other peers creates its cluster immediately.
+    /// Creates the state machine. Call [`Bootstrap::effects`] right away, because a node with no
+    /// log and no other peers creates its cluster immediately.
     pub fn new(start: Start, now: NodeTime) -> Bootstrap {
         let mut bootstrap = Bootstrap {
             id: start.id,
@@ -201,8 +203,9 @@ impl Bootstrap {
         }
     }
 
-    /// Records that a peer has connected with this incarnation, and sends it this node's report.
-    /// Call this after each handshake, before passing on messages from that connection.
+    /// Records that a peer has connected with this incarnation (process run), and sends the peer
+    /// this node's [`NodeInfo`]. Call this after each handshake, before passing on messages from
+    /// that connection.
     pub fn peer_up(&mut self, id: NodeId, incarnation: Incarnation) {
         let Some(peer) = self.peers.get_mut(&id) else {
             return;
@@ -217,7 +220,7 @@ impl Bootstrap {
         self.send_to(id);
     }
 
-    /// Records that a peer has disconnected, and drops the peer's report.
+    /// Records that a peer has disconnected, and forgets the peer's [`NodeInfo`].
     pub fn peer_down(&mut self, id: NodeId) {
         if let Some(peer) = self.peers.get_mut(&id) {
             *peer = Peer::default();
@@ -234,8 +237,9 @@ impl Bootstrap {
         }
     }
 
-    /// Handles a message from a peer. `incarnation` is the sender's incarnation from the handshake
-    /// of the connection; messages from any other than its current incarnation are ignored.
+    /// Handles a message from a peer. `incarnation` identifies the sender's process run, as given
+    /// in the connection's handshake. The message is ignored unless that is the peer's current
+    /// incarnation.
     pub fn receive(&mut self, from: NodeId, incarnation: Incarnation, message: Message) {
         let Some(peer) = self.peers.get_mut(&from) else {
             return;
@@ -244,8 +248,8 @@ impl Bootstrap {
             return;
         }
         match message {
-            // Ignore a report addressed to an earlier incarnation (process run) of this node,
-            // because that incarnation may have had a different state.
+            // Ignore a report that is addressed to another incarnation (process run) of this node.
+            // The report may be outdated.
             Message::NodeInfo { to, .. } if to != self.incarnation => {}
             Message::NodeInfo { info, .. } => {
                 peer.info = Some(info);
@@ -256,8 +260,8 @@ impl Bootstrap {
         }
     }
 
-    /// Applies this node's peer list and command version after a reload, and reports a change to
-    /// all peers.
+    /// Updates this node's peer list and the newest command version that it supports, as after a
+    /// reload. If they have changed, notifies all peers.
     pub fn set_statement(&mut self, statement: Statement) {
         if self.statement == statement {
             return;
@@ -288,8 +292,8 @@ impl Bootstrap {
 
     /// Records the current cluster, last entry and leader of the local log. Call this:
     ///
-    /// - as soon as an empty node accepts its first entries or a snapshot from a leader, even
-    ///   before they are on disk, because the node must no longer report an empty store;
+    /// - as soon as a node without a log accepts its first entries or a snapshot from a leader,
+    ///   even before they are on disk, because the node must no longer report an empty store;
     /// - when the leader changes;
     /// - every [`REPEAT_MS`] while there is no leader.
     pub fn update_log(&mut self, log: LogInfo) {
@@ -320,9 +324,10 @@ impl Bootstrap {
         }
     }
 
-    /// Returns whether the Raft core may receive messages from members of `cluster`. While this
-    /// node is writing an initial cluster to disk, the result is `false`, so that no other cluster
-    /// adds the node meanwhile.
+    /// Returns whether the Raft core may receive messages from members of `cluster`. A node with a
+    /// log accepts only its own cluster, and a node without a log accepts any cluster. As an
+    /// exception, a node that is writing an initial cluster to disk accepts none, so that no other
+    /// cluster adds the node meanwhile.
     pub fn may_join(&self, cluster: ClusterId) -> bool {
         match self.content() {
             StoreContent::Empty | StoreContent::Seed { .. } => true,
@@ -388,8 +393,8 @@ impl Bootstrap {
         }
     }
 
-    /// Accepts an initial cluster, and has it written to disk. From now on, this node's reports
-    /// name that cluster.
+    /// Accepts an initial cluster, and has it written to disk. From now on, this node reports to
+    /// its peers that it belongs to that cluster.
     fn accept(&mut self, initial: InitialCluster) {
         self.effects.push(Effect::Persist(initial.clone()));
         self.state = LocalState::Accepted(initial);
@@ -403,8 +408,8 @@ impl Bootstrap {
         }
     }
 
-    /// Sends a connected peer this node's report, and also the initial cluster if the peer lacks
-    /// it.
+    /// Sends this node's [`NodeInfo`] to a connected peer. Also sends the initial cluster if the
+    /// peer lacks it and would accept it.
     fn send_to(&mut self, id: NodeId) {
         let info = NodeInfo {
             statement: self.statement.clone(),
@@ -445,9 +450,9 @@ impl Bootstrap {
         (info.content.is_free() && is_accepted()).then_some(initial)
     }
 
-    /// Replies to a peer's report if the peer lacks the initial cluster, or if this node has a
-    /// leader. A node with a leader must reply, because it sends no periodic reports to peers with
-    /// a log.
+    /// Replies to a peer's [`NodeInfo`] if the peer lacks the initial cluster. A node with a leader
+    /// also replies, at most once per `REPEAT_MS`, because such a node sends no periodic `NodeInfo`
+    /// to peers that have a log.
     fn answer(&mut self, peer: NodeId) {
         if self.initial_cluster_for(peer).is_some() || (self.has_leader() && self.may_repeat(peer))
         {
@@ -460,7 +465,7 @@ impl Bootstrap {
         sent_at.is_none_or(|sent_at| self.now.since(sent_at) >= REPEAT_MS)
     }
 
-    /// Returns whether this node should keep repeating its report to `peer`. Repeats stop while
+    /// Returns whether this node should keep resending its [`NodeInfo`] to `peer`. That stops while
     /// this node has a leader and the peer has a log.
     fn needs_periodic_report(&self, peer: NodeId) -> bool {
         let info = self.peers.get(&peer).and_then(|peer| peer.info.as_ref());
@@ -489,14 +494,15 @@ impl Bootstrap {
 }
 
 impl Peer {
-    /// Returns the cluster that the peer belongs to, according to its handshake or its report.
+    /// Returns the cluster that the peer belongs to, according to its handshake or its
+    /// [`NodeInfo`].
     fn cluster(&self) -> Option<ClusterId> {
         let info = self.info.as_ref();
         self.other_cluster
             .or_else(|| info.and_then(|info| info.content.cluster()))
     }
 
-    /// Returns the leader named in the peer's latest report.
+    /// Returns the leader named in the peer's latest [`NodeInfo`].
     fn leader(&self) -> Option<NodeId> {
         match self.info.as_ref()?.content {
             StoreContent::Log(log) => log.leader,

@@ -31,8 +31,8 @@ fn peers() -> (SocketAddr, Receiver<IpAddr>) {
     (address, peers)
 }
 
-/// Builds a probe that sends a PROXY protocol header. Without a header, the test server would never
-/// see the connection of a plain TCP check.
+/// Prepares `check` so that it sends a PROXY protocol header. A plain TCP check without a header
+/// resets the connection during the handshake, so the test server would never see it.
 fn probe(check: &HealthCheck, address: SocketAddr) -> Probe {
     Probe::new(check, &TargetAddr::Socket(address), Some(ProxyHeader::V2))
 }

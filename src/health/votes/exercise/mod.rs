@@ -1,8 +1,8 @@
-//! Checks properties that must hold for any bytes in the Raft log or in a snapshot of the health
-//! votes. A fuzz target and the property tests both run these checks.
+//! Checks properties that must hold for any bytes in the Raft log or in a snapshot of the
+//! health-check votes. A fuzz target and the property tests both run these checks.
 
 mod generate; // builds commands and memberships from random bytes
-pub(super) mod replicas; // checks that replicas agree, and follow the voting rules
+pub(super) mod replicas; // checks that replicas agree, and follow the rules of health-check votes
 #[cfg(test)]
 mod tests;
 
@@ -21,7 +21,8 @@ pub(super) use generate::membership;
 /// bytes are its input.
 ///
 /// # Panics
-/// Panics if the encoding of a command or snapshot, or a voting rule, is violated.
+/// Panics if a command or snapshot is encoded or decoded wrongly, or if a rule of the health-check
+/// votes is violated.
 pub fn log(bytes: &[u8]) {
     let Some((kind, bytes)) = bytes.split_first() else {
         return;

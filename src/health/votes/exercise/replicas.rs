@@ -1,5 +1,5 @@
-//! Checks that replicas that apply the same log have the same vote state, even if one starts from a
-//! snapshot. Also checks that every log entry follows the voting rules.
+//! Checks that replicas have the same health-check votes after applying the same log, even if one
+//! replica starts from a snapshot. Also checks that every log entry follows the voting rules.
 
 use std::io;
 
@@ -18,7 +18,7 @@ use crate::health::votes::{SharedVotes, VoteState, machine};
 /// The maximum number of entries in a generated log.
 const MAX_ENTRIES: u64 = 64;
 
-/// One replica of the health votes' state machine, with the state that it publishes.
+/// One replica of the state machine for health-check votes, with the state that it publishes.
 pub(super) struct Replica {
     machine: Box<dyn StateMachine>,
     pub shared: SharedVotes,
@@ -149,7 +149,7 @@ fn apply_to_both(one: &mut Replica, other: &mut Replica, entry: &Entry) {
 /// - A check's agreed state changes exactly if more than half of the live nodes with the check vote
 ///   against it.
 /// - A check has an agreed state as long as any member has the check.
-/// - Only members have reports.
+/// - Only members have reported check states.
 fn check_rules(before: &VoteState, after: &VoteState) {
     for (key, &verdict) in after.verdicts.iter() {
         let votes: Vec<_> = after.votes(*key).collect();

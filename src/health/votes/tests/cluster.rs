@@ -1,4 +1,4 @@
-//! Tests of the votes with real health checks in a real Raft cluster.
+//! Tests of the health-check votes with real checks in a real Raft cluster.
 
 use tcpffee_raft::ids::NodeId;
 
@@ -108,8 +108,8 @@ fn the_vote_of_a_stopped_node_does_not_count_after_three_seconds() {
     });
     let alive: Vec<u64> = cluster.votes(0).alive.iter().map(|node| node.0).collect();
     assert_eq!(alive, [1, 2]);
-    // The restarted node votes "passing" again. That is only one of two votes, so the group stays
-    // Draining.
+    // The restarted node reports the check as passing again. Only one of the two nodes with the
+    // check does so, which is no majority. So the group stays Draining.
     cluster.run(2);
     cluster.wait_for_votes();
     cluster.wait_for_vote(2, Passing);
@@ -191,8 +191,8 @@ fn a_cluster_of_one_decides_alone() {
     cluster.wait_for_status(Status::Draining);
     cluster.set_server_up(0, true);
     cluster.wait_for_status(Status::Up);
-    // A node that replays its log after a restart must not apply the outdated results of earlier
-    // votes.
+    // A node that replays its log after a restart must not apply the outdated check states that the
+    // log's earlier entries produce.
     cluster.stop(0);
     cluster.nodes[0].clear_changes();
     cluster.run(0);
@@ -200,8 +200,8 @@ fn a_cluster_of_one_decides_alone() {
     eventually("the latest verdict is applied", || cluster.is_up_to_date(0));
     assert!(!cluster.has_change(0, "by vote"));
     assert_eq!(cluster.status(0), Status::Up);
-    // After a restart, the saved check states give the group its status at once, before any votes
-    // arrive.
+    // After a restart, the saved check states give the group its status at once, before any
+    // health-check votes arrive.
     cluster.set_server_up(0, false);
     cluster.wait_for_status(Status::Draining);
     cluster.stop(0);

@@ -1,5 +1,5 @@
-//! Tests of the encoding of vote commands. Random commands, replies and snapshots are tested in
-//! [`exercise`](super::super::exercise).
+//! Tests of the encoding of the commands for health-check votes. Random commands, replies and
+//! snapshots are tested in [`exercise`](super::super::exercise).
 
 use super::*;
 use crate::health::votes::codec::{decode_command, encode_command};

@@ -1,8 +1,8 @@
-mod cluster; // tests of the votes in a real cluster
+mod cluster; // tests of the health-check votes in a real cluster
 mod codec; // tests of the encoding of commands
 mod node; // tests of what a node reports, and when
-mod offer; // tests of the nodes' offers to take the traffic
-mod rules; // tests of each voting rule
+mod offer; // tests of the nodes' reports that they can serve clients
+mod rules; // tests of each rule of the health-check votes
 mod test_cluster; // the fixture that runs a real cluster in one process
 
 use std::collections::BTreeSet;
@@ -36,8 +36,8 @@ const BOOT: u64 = 7;
 struct Votes(VoteState);
 
 impl Votes {
-    /// Returns the votes of a cluster whose nodes 1 to `count` are all alive, but have not
-    /// registered yet.
+    /// Returns the health-check votes of a cluster whose nodes 1 to `count` are all alive, but have
+    /// not reported any checks yet.
     fn of_nodes(count: u64) -> Votes {
         let ids: Vec<u64> = (1..=count).collect();
         let mut votes = Votes(VoteState::default());
@@ -46,8 +46,8 @@ impl Votes {
         votes
     }
 
-    /// Returns the votes of a cluster whose nodes 1 to `count` have all reported check 1 as
-    /// passing.
+    /// Returns the health-check votes of a cluster whose nodes 1 to `count` have all reported check
+    /// 1 as passing.
     fn all_passing(count: u64) -> Votes {
         let mut votes = Votes::of_nodes(count);
         for node in 1..=count {

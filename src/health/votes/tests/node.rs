@@ -1,5 +1,5 @@
-//! Tests of which votes a node reports, which nodes a leader considers alive, and when a node warns
-//! that it disagrees with the cluster.
+//! Tests of which check states a node reports, which nodes a leader considers alive, and when a
+//! node warns that it disagrees with the cluster.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Tests of how the Raft log stores the nodes' offers to take the traffic.
+//! Tests of how the Raft log stores each node's report that it can serve clients ([`Offer`]).
 
 use std::collections::BTreeMap;
 
@@ -14,8 +14,9 @@ fn report(votes: &mut Votes, node: u64, boot: u64, offer: &Offer) {
     assert_eq!(status, ReplyStatus::Done);
 }
 
-/// Returns the votes of three nodes, of which only node 1 offers to take the traffic, as if the
-/// other nodes ran an older version. Also returns the expected offers.
+/// Returns the health-check votes of three nodes. Only node 1 reports that it can serve clients, as
+/// if the other nodes ran an older version. Also returns the expected result of
+/// `VoteState::offers`.
 fn one_offer() -> (Votes, Offers) {
     let mut votes = Votes::all_passing(3);
     let unreachable = BTreeSet::from([StickId(1), StickId(u32::MAX)]);

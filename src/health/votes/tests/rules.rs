@@ -1,4 +1,4 @@
-//! Tests of each rule by which the nodes' votes decide the state of a check.
+//! Tests of each rule by which the nodes' health-check votes decide the state of a check.
 
 use super::*;
 

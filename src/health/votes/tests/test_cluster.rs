@@ -89,8 +89,8 @@ impl Cluster {
         cluster
     }
 
-    /// Starts a cluster of `count` nodes, and waits until every node is alive and registered to
-    /// vote.
+    /// Starts a cluster of `count` nodes, and waits until every node is alive and has reported its
+    /// health checks.
     pub fn start(count: u8) -> Cluster {
         let mut cluster = Cluster::prepare(count);
         for number in 0..usize::from(count) {
@@ -100,8 +100,8 @@ impl Cluster {
         cluster
     }
 
-    /// Waits until every running node is alive and registered to vote, as seen on all running
-    /// nodes.
+    /// Waits until the log of each running node shows that every running node is alive and has
+    /// reported its health checks.
     #[track_caller]
     pub fn wait_for_votes(&self) {
         eventually("all nodes are alive and registered", || {
@@ -242,7 +242,7 @@ impl Cluster {
         self.node(number).status.with_reason().1.to_string()
     }
 
-    /// Returns whether a node has applied the latest vote state in its log to its checks.
+    /// Returns whether a node's checks follow the latest health-check votes in its log.
     pub fn is_up_to_date(&self, number: usize) -> bool {
         let applied = self.node(number).votes.applied();
         applied.is_some_and(|applied| Arc::ptr_eq(&applied, &self.votes(number)))
@@ -276,8 +276,8 @@ impl Cluster {
         });
     }
 
-    /// Waits until the log of every running node shows that the node with index `voter` votes for
-    /// `state`.
+    /// Waits until the log of every running node shows that the node with index `voter` reports a
+    /// health check in this `state`.
     #[track_caller]
     pub fn wait_for_vote(&self, voter: usize, state: CheckState) {
         let voter = self.peers[voter].id;

@@ -310,8 +310,8 @@ fn a_lost_initial_cluster_is_sent_again_even_after_a_restart() {
     assert_eq!(cluster_of(&late), Some(initial.cluster));
 }
 
-/// Returns a report from an empty node whose peers are 1 to 3, addressed to the second incarnation
-/// of node `to`.
+/// Returns the `NodeInfo` message of a node with no data, whose peers are 1 to 3. The message is
+/// addressed to the second process run of node `to`.
 fn free_report(to: u64, boot: u64) -> Message {
     Message::NodeInfo {
         to: Incarnation {
@@ -470,8 +470,8 @@ fn the_initial_cluster_is_recovered_from_a_log_that_has_nothing_else() {
     );
     recovered.entries[0].index = Index(5);
     assert_eq!(InitialCluster::of_log(initial.cluster, &recovered), None);
-    // A log with a second entry yields no initial cluster, because its first entry may belong to an
-    // older cluster.
+    // A log with a second entry yields no initial cluster. Such a log may continue the log of an
+    // older cluster, and its first entry would then describe that older cluster.
     recovered.entries[0].index = GENESIS;
     let next = Entry {
         index: Index(2),

@@ -123,8 +123,8 @@ fn a_survivor_with_the_newest_log_starts_a_new_cluster_with_all_of_it() {
     assert_eq!(initial.membership.voters().collect::<Vec<_>>(), [n(2)]);
     let recorded = initial.membership.members[&n(2)].incarnation.unwrap();
     assert_eq!(recorded.recorded_at, Index(101));
-    // The membership records no store for node 1, which cannot join with its old log. It does
-    // record the empty store of node 3.
+    // The new membership records no incarnation for node 1, which cannot join until its old log is
+    // removed. It does record the incarnation of node 3, which has no data.
     assert_eq!(initial.membership.members[&n(1)].incarnation, None);
     assert!(initial.membership.members[&n(3)].incarnation.is_some());
     assert_eq!(cluster_of(&nodes[1]), Some(NEW));

@@ -24,7 +24,8 @@ fn list(numbers: &[u64]) -> Statement {
     }
 }
 
-/// Returns the incarnation of node `number` at the first start of its first store.
+/// Returns the incarnation (process run) of node `number` at its first start, before any wipe of
+/// its disk.
 fn incarnation(number: u64) -> Incarnation {
     Incarnation {
         store: StoreId(u128::from(number) * 100),
