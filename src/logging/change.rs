@@ -17,8 +17,9 @@ pub(super) fn install(filter: &Arc<ArcSwap<Filter>>) {
     FILTERS.get_or_init(|| (Arc::clone(filter), filter.load_full()));
 }
 
-/// Replaces the log filter with `spec`, or only reads it if `spec` is `None`. Returns the filter
-/// that now applies, and remarks to show to the operator.
+/// Replaces the log filter with `spec`, or only reads it if `spec` is `None`. The value `default`
+/// restores the filter with which the process started. Returns the filter that now applies, and
+/// remarks to show to the operator.
 pub(crate) fn change_filter(spec: Option<&str>) -> Result<(String, Vec<String>), String> {
     let (in_force, of_start) = FILTERS.get().ok_or("this process has no log of its own")?;
     let new = match spec.map(str::trim) {

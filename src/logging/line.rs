@@ -34,7 +34,7 @@ impl Shape {
     /// clients cannot forge lines or escape codes.
     pub fn line(self, record: &Record<'_>) -> Vec<u8> {
         let text = Text(Arc::new(Mutex::new(Vec::with_capacity(USUAL_LINE_BYTES))));
-        // Create a logger for each record. This costs one allocation, but avoids a lock that all
+        // Create a logger for each record. This costs an allocation, but avoids a lock that all
         // threads would share.
         let logger = WriteLogger::new(LevelFilter::Trace, layout(self), text.clone());
         logger.log(record);

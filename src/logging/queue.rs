@@ -7,7 +7,8 @@ use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, Sender, bounded};
 
-/// The writer thread collects log lines until they reach this size, then writes them at once.
+/// Size at which the log's writer thread stops adding queued lines to a batch, and writes the
+/// batch.
 const BATCH_BYTES: usize = 64 * 1024;
 
 /// Interval between warnings about lost log lines while the log's queue stays busy.

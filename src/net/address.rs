@@ -1,4 +1,4 @@
-//! Listened ports, and the addresses that connections are made to.
+//! Types for listening ports and for the addresses of servers.
 
 use std::fmt::{Display, Formatter, Result};
 use std::net::{IpAddr, SocketAddr};
@@ -7,7 +7,7 @@ use rustix::net::AddressFamily;
 
 use crate::config::{Protocol, ServiceSettings, UnixPath, show_ports};
 
-/// A listened port. It is shown as in a portmap: `5060`, `udp/5060`.
+/// A listening port with its protocol. It is displayed as `5060` for TCP and `udp/5060` for UDP.
 #[derive(
     Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize,
 )]

@@ -1,4 +1,4 @@
-//! `bind_source`: the addresses of this host that connections to targets come from.
+//! The setting `bind_source`, which lists the source addresses for connections to servers.
 //!
 //! All connections of one client use the same source address, because some servers (FTP) recognise
 //! related connections by their address. Health checks rotate through all source addresses.
@@ -75,8 +75,8 @@ impl SourceAddresses {
         }
     }
 
-    /// Returns the smallest number of source addresses that any target can use. This is the count
-    /// of the smaller configured IP family, or 1 without `bind_source`.
+    /// Returns how many `bind_source` addresses are configured for IPv4 or for IPv6, whichever is
+    /// fewer. An IP family without addresses is ignored. Returns 1 without `bind_source`.
     pub(crate) fn fewest_of_a_family(&self) -> usize {
         let counts = [self.v4.len(), self.v6.len()].into_iter();
         counts.filter(|&count| count > 0).min().unwrap_or(1)
@@ -122,13 +122,13 @@ impl SourceAddresses {
         Err(unusable)
     }
 
-    /// Connects a health check to a target by calling `connect` with each source address, starting
-    /// at index `turn`. Moves on to the next source only if a source is unusable or has no free
-    /// port. `connect` gets `None` if the kernel should choose.
+    /// Connects a health check to a target by calling `connect` with one source address after
+    /// another, starting at index `turn`. Moves on to the next source only if a source is unusable
+    /// or has no free port. `connect` gets `None` if the kernel should choose.
     ///
     /// # Errors
-    /// The fault of the last connect. If all sources were skipped, returns `Fault::NoPort` if any
-    /// source lacked a port, and otherwise the fault of the first source.
+    /// Returns the error of the last connect. If every source that was tried is unusable or has no
+    /// free port, `Fault::NoPort` takes precedence; otherwise the first source's error is returned.
     pub fn connect<T>(
         &self,
         target: SocketAddr,
@@ -195,9 +195,9 @@ impl SourceAddresses {
     }
 }
 
-/// Returns the rendezvous-hashing score of a source address for a client, who uses the source with
-/// the highest score. Scores are equal in every process, and adding or removing a source moves as
-/// few clients as possible.
+/// Returns the rendezvous-hashing score of a source address for a client. The client uses the
+/// source with the highest score. Scores are equal in every process, and adding or removing a
+/// source moves as few clients as possible.
 fn affinity(client: IpAddr, source: IpAddr) -> u64 {
     let bits = |ip: IpAddr| match ip {
         IpAddr::V4(v4) => v4.to_ipv6_mapped().to_bits(),
@@ -269,9 +269,9 @@ pub(crate) fn usual_source(target: SocketAddr) -> Option<IpAddr> {
     Some(chosen.ok()?.ip())
 }
 
-/// Returns another address of this host if the kernel would connect to `target` from an address in
+/// Returns a replacement source address if the kernel would connect to `target` from an address in
 /// `avoided`, as it may do with a virtual IPv6 address. Returns `None` if the kernel's choice is
-/// fine, or if no other address fits.
+/// fine, or if this host has no other suitable address of that IP family.
 pub(crate) fn source_besides(avoided: &[IpAddr], target: SocketAddr) -> Option<IpAddr> {
     avoided.iter().find(|it| it.is_ipv4() == target.is_ipv4())?;
     let chosen = usual_source(target)?;

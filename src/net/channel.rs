@@ -86,8 +86,9 @@ pub struct Incoming {
 }
 
 impl Incoming {
-    /// Creates attachments that have only bytes. The receiver creates the file descriptors itself
-    /// and adds them with [`Incoming::put`].
+    /// Creates attachments that have only bytes, for a message from another machine. File
+    /// descriptors cannot be sent between machines, so the receiver recreates the sockets and adds
+    /// them with [`Incoming::put`].
     pub(crate) fn of_bytes(bytes: Vec<u8>) -> Incoming {
         let descriptors = Vec::new();
         Incoming { descriptors, bytes }

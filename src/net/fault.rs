@@ -13,13 +13,14 @@ use super::address::family;
 pub enum Fault {
     /// The target refused the connection, timed out, or is unreachable. Another group may work.
     Target(Errno),
-    /// This host has no descriptor or memory left.
+    /// This host has run out of a resource, such as file descriptors or memory.
     Local(Errno),
     /// This host has no free local port for a connection to the target. Contains the source
     /// address, or `None` if the kernel chose the source.
     NoPort(Option<IpAddr>),
-    /// This source address does not belong to this host, or cannot reach the target. It comes from
-    /// `bind_source`, or is the client's address if the group is transparent.
+    /// This source address does not belong to this host, or cannot reach the target. The address
+    /// comes from `bind_source` or `movable_addresses`, or is the client's address if the group is
+    /// transparent.
     Source(IpAddr, Errno),
 }
 

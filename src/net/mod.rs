@@ -1,6 +1,6 @@
 //! Network basics that the proxy and the health checks need to reach servers.
 
-pub mod address; // listened ports, and the addresses of servers
+pub mod address; // listening ports, and the addresses of servers
 pub mod bind_source; // `bind_source`: the addresses that connections come from
 pub mod channel; // messages and descriptors between two processes
 pub mod fault; // decides whether a failed connect is the target's fault or this host's

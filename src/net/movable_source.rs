@@ -1,8 +1,8 @@
 //! Chooses which of `movable_addresses` is the source address of a connection to a server.
 //!
-//! The server's replies must be routed back to that address. The address's [`Place`] predicts
-//! whether they are, until a trial connection shows the real result. If no address fits, the
-//! connection is made as if `movable_addresses` were not set.
+//! An address is usable only if the server's replies are routed back to it. A trial connection
+//! tests this. Until then, it is predicted from the network that the address is in (see [`Place`]).
+//! If no address is usable, the connection is made as if `movable_addresses` were not set.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
@@ -17,11 +17,12 @@ use crate::util::clock::Millis;
 /// How long this host's addresses and routes are cached.
 const CACHE_TIME: Duration = Duration::from_millis(200);
 
-/// How a movable address relates to this host's networks, which predicts whether a server's replies
-/// can reach the address. The best case comes first.
+/// Where an address from `movable_addresses` lies relative to this host's networks. This predicts
+/// whether a server's replies can reach the address. The best case comes first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Place {
-    /// The address is in the network from which this host would normally connect to the server.
+    /// The address is in the same network as the source address that the kernel would choose for
+    /// the server.
     Near,
     /// The address is in none of this host's networks, so it is probably routed to this host.
     Apart,
@@ -30,7 +31,8 @@ pub enum Place {
     OtherNetwork,
 }
 
-/// A movable source address, and the IP address of a server to connect to from it.
+/// The source and destination IP of a connection: an address from `movable_addresses`, and a
+/// server's address.
 pub type Way = (IpAddr, IpAddr);
 
 #[derive(Debug, Default)]
@@ -38,7 +40,8 @@ pub struct MovableSources(Mutex<Known>);
 
 #[derive(Debug, Default)]
 struct Known {
-    /// For each pair of source address and server, whether the last trial connection got a reply.
+    /// For each pair of source address and server, whether the server replied to the last test
+    /// connection from that address.
     trials: HashMap<Way, bool>,
     read_at: Option<Millis>,
     own: Vec<(IpAddr, u8)>,
@@ -47,7 +50,8 @@ struct Known {
 
 impl MovableSources {
     /// Returns the best source address for `server` among the `candidates` that this host currently
-    /// has, or `None` if no candidate fits. The earlier candidate wins a tie.
+    /// has. The earlier candidate wins a tie. Returns `None` if the server's replies are not
+    /// expected to reach any of these addresses.
     pub fn choose(
         &self,
         candidates: impl Iterator<Item = IpAddr> + Clone,

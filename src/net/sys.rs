@@ -265,8 +265,8 @@ pub(crate) fn close_descriptors_at_exec() {
 /// rustix's `waitid` does not return the PID.
 pub(crate) fn ended_child() -> Option<rustix::process::Pid> {
     let only_look = libc::WEXITED | libc::WNOHANG | libc::WNOWAIT;
-    // SAFETY: zeros are a valid siginfo_t, and waitid(2) writes only to it. The id stays zero if the call
-    // fails or no child has ended.
+    // SAFETY: zeros are a valid `siginfo_t`, and waitid(2) writes only to that struct. The PID
+    // stays zero if the call fails or no child has ended.
     let id = unsafe {
         let mut info: libc::siginfo_t = std::mem::zeroed();
         libc::waitid(libc::P_ALL, 0, &raw mut info, only_look);

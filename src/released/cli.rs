@@ -1,4 +1,5 @@
-//! Released command-line types and functions, kept for compatibility.
+//! Command-line types and functions from the public API of earlier releases, kept for
+//! compatibility.
 
 use std::process::ExitCode;
 
@@ -61,8 +62,8 @@ pub(super) fn later_command() -> clap::Error {
     )
 }
 
-/// Implements clap's parsing for each released type, by parsing its private counterpart and
-/// converting the result.
+/// Implements clap's parsing for each of these public types. It parses the internal type that the
+/// program now uses, and converts the result.
 macro_rules! subcommands {
     ($($type:ident),+) => {$(
         impl clap::FromArgMatches for $type {

@@ -1,4 +1,5 @@
-//! Released cluster functions that take the released `Config` type, kept for compatibility.
+//! Cluster functions from the public API of earlier releases, kept for compatibility. They take the
+//! old `Config` type.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -100,8 +101,8 @@ impl Cluster {
         self.follow_names(&config.private());
     }
 
-    /// Waits, for a short time at most, until the cluster has applied this node's configuration and
-    /// its drain and disable orders.
+    /// Waits briefly until the cluster has applied this node's configuration, including the
+    /// operator's drain and disable orders. Gives up after a timeout.
     pub fn wait_until_applied(&self, generation: &Generation) {
         self.await_applied(&generation.private);
     }
@@ -124,8 +125,9 @@ impl Requirements {
     }
 }
 
-/// Returns this node's id, found through the `host` of its entry in `[[peers]]`. Returns `None` if
-/// the node is not identified by host. After a failed attempt, `wait` returns whether to try again.
+/// Finds this node's id by matching this machine against the `host` of each entry in `[[peers]]`.
+/// Returns `None` if the node finds its entry by MAC address instead. After a failed attempt,
+/// `wait` returns whether to try again.
 pub fn find_by_host(
     config: &Config,
     environment: &Environment,

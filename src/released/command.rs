@@ -1,5 +1,6 @@
-//! Released types for the commands in the stick table's Raft log and for their results. They cover
-//! the command format up to version 3.
+//! Types for the commands in the stick table's Raft log and for their results, kept for
+//! compatibility with the public API of earlier releases. They cover the command format up to
+//! version 3.
 
 use std::net::IpAddr;
 
@@ -111,7 +112,8 @@ mirror! {
 }
 
 mirror! {
-    /// A stick that the Raft log returns to a node, which may then route the client by it.
+    /// The client's stick, as reported in the result of a committed operation. The node that
+    /// proposed the operation may route the client by it.
     #[derive(Clone, Debug, PartialEq, Eq)]
     pub struct AssignedEntry = ops::AssignedEntry {
         slice: Option<Box<[u8]>>, group: GroupId, version: Index, expires: LogTime, created: bool,
@@ -119,7 +121,7 @@ mirror! {
     }
 }
 
-/// The error for a decoded operation or outcome that the released types cannot represent.
+/// The error for a decoded operation or outcome that is too new for this module's types.
 const NEWER: Malformed = Malformed::UnknownVersion(VERSION);
 
 impl Batch {
@@ -154,7 +156,7 @@ impl Op {
 }
 
 impl MemberConfig {
-    /// Returns the group with this stick id, or `None` if the node's configuration lacks it.
+    /// Returns the group with this stick-table id, or `None` if the node's configuration lacks it.
     pub fn group(&self, id: GroupId) -> Option<&MemberGroup> {
         self.groups.iter().find(|group| group.id == id)
     }

@@ -1,5 +1,5 @@
-//! The released `Config` type and its parts, kept for compatibility. `Config` combines the settings
-//! of the process and of one service in a single struct.
+//! The `Config` type and its parts from the public API of earlier releases, kept for compatibility.
+//! `Config` combines the settings of the process and of one service in a single struct.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -15,20 +15,19 @@ use crate::net::address::Port;
 use crate::net::bind_source::SourceAddresses;
 use crate::{health, stick_table};
 
-/// The settings of a minimal configuration. They supply defaults for values that a released type
-/// lacks and that no file has provided.
+/// The settings of a minimal configuration. They supply the value of any setting that `Config` has
+/// no field for, unless the `Config` was read from a file.
 static DEFAULTS: LazyLock<Arc<ProcessSettings>> = LazyLock::new(|| {
     let text = "ports = 1\nexpiration = 9\ngroups.0.portmap = '192.0.2.1'\npeers = [{ host = '127.0.0.1' }]";
     let checked = read_text(text, Path::new("defaults"), &Environment::default());
     Arc::new(checked.expect("a valid configuration").config)
 });
 
-/// Declares a released struct that combines fields of several private structs, under the same
-/// names.
+/// Declares a public struct that combines fields of several private structs, under the same names.
 ///
 /// Each `from NAME: TYPE` block lists the fields taken from one private struct, and the `and` block
-/// lists additional fields. The generated `copy_of` builds the released struct from all of these.
-/// The generated method `NAME` copies the block's fields back into a private struct.
+/// lists additional fields. The generated `copy_of` builds the public struct from all of these. The
+/// generated method `NAME` copies the block's fields back into a private struct.
 macro_rules! flattened {
     (
         $(#[$attribute:meta])*
@@ -179,8 +178,8 @@ pub struct PeerRole {
     pub witness: bool,
 }
 
-/// The complete settings from which a `Config` was made. They preserve newer settings for which the
-/// released types have no field.
+/// The complete settings from which a `Config` was made. They include newer settings for which
+/// `Config` has no field.
 #[derive(Clone)]
 struct Source(Arc<ProcessSettings>);
 
@@ -271,8 +270,8 @@ impl Config {
     pub(super) fn private(&self) -> ProcessSettings {
         let source = self.source();
         let mut file = self.process_settings(source.clone());
-        // Clear the flag, because `Config::expiration` already has the value that the node reports
-        // to its cluster and needs no further adjustment.
+        // Clear `is_for_everybody`, which would make the node report a fixed `expiration` to its
+        // cluster. `Config::of` has already put that value into `Config::expiration`.
         file.is_for_everybody = false;
         (file.services, file.group_models) = (Vec::new(), Vec::new());
         for config in [self].into_iter().chain(&self.services) {
@@ -313,8 +312,10 @@ impl Config {
     }
 
     /// Returns the complete settings from which this `Config` was made, or the defaults if it has
-    /// no groups. The settings are stored in `GroupPlace` and `WholeGroup`, because only those
-    /// types have private fields and could be extended compatibly.
+    /// no groups and no `discover`.
+    ///
+    /// The settings are stored in `GroupPlace` and `WholeGroup`. All fields of `Config` itself are
+    /// public, so adding a field there would break compatibility.
     fn source(&self) -> &ProcessSettings {
         let of_groups = self.group_places.values().map(|it| &it.source);
         let services = [self].into_iter().chain(&self.services);
@@ -337,7 +338,7 @@ impl Config {
         }
     }
 
-    /// Returns the listened ports of a protocol, in ascending order.
+    /// Returns the listening ports of a protocol, in ascending order.
     pub fn ports_of(&self, protocol: Protocol) -> &[u16] {
         match protocol {
             Protocol::Tcp => &self.ports,
@@ -345,7 +346,7 @@ impl Config {
         }
     }
 
-    /// Returns the listened ports of a protocol that the file lists individually, not in a range.
+    /// Returns the listening ports of a protocol that the file lists individually, not in a range.
     pub fn single_ports_of(&self, protocol: Protocol) -> &BTreeSet<u16> {
         match protocol {
             Protocol::Tcp => &self.single_ports,
@@ -368,8 +369,8 @@ impl Config {
         self.group_udp.get(&group).copied().unwrap_or_default()
     }
 
-    /// Returns whether IPv6 listeners refuse IPv4 connections, which they do if there are IPv4
-    /// listeners too.
+    /// Returns whether IPv6 listeners refuse IPv4 connections. They do if there are IPv4 listeners
+    /// too, or if `ipv6_only` is set.
     pub fn is_v6only(&self) -> bool {
         self.private_service(self.source()).is_v6only()
     }
@@ -383,7 +384,7 @@ impl GroupConfig {
         }
     }
 
-    /// Returns this group's target for each listened port of a protocol.
+    /// Returns this group's target for each listening port of a protocol.
     pub fn targets_of(&self, protocol: Protocol) -> &BTreeMap<u16, TargetAddr> {
         match protocol {
             Protocol::Tcp => &self.targets,
@@ -428,15 +429,16 @@ pub fn diff(old: &Config, new: &Config) -> Changes {
     changes(&old.private(), &new.private())
 }
 
-/// Returns the name and value of each setting in effect except `ports`, in a form that is fit for
-/// logs and status pages.
+/// Returns the name and value of each setting in effect, except the top level's `ports`. Secrets
+/// are hidden, so logs and status pages may show the result.
 pub fn shown_settings(config: &Config) -> Vec<(String, String)> {
     config.private().shown()
 }
 
 impl HealthCheck {
-    /// Returns the group's targets that this check probes. These are the targets of the check's
-    /// protocol, or of the other protocol if there are none.
+    /// Returns the group's server addresses that this health check tests, by listening port. These
+    /// are the addresses for the check's protocol (TCP or UDP), or for the other protocol if there
+    /// are none.
     pub fn targets<'g>(&self, group: &'g GroupConfig) -> &'g BTreeMap<u16, TargetAddr> {
         match group.targets_of(self.protocol) {
             none if none.is_empty() => group.targets_of(self.protocol.other()),
@@ -451,7 +453,7 @@ impl Port {
         Vec::from_iter(Port::of_service(&config.private_service(&DEFAULTS))).into_iter()
     }
 
-    /// Returns all TCP and UDP targets of a group, each with its listened port.
+    /// Returns all TCP and UDP targets of a group, each with its listening port.
     pub fn targets_of(group: &GroupConfig) -> impl Iterator<Item = (Port, &TargetAddr)> {
         let tcp = group
             .targets

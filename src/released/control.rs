@@ -1,5 +1,5 @@
-//! Released types for the control socket's commands and the supervisor's queue of orders, kept for
-//! compatibility.
+//! Types for the control socket's commands and the supervisor's command queue, kept for
+//! compatibility with the public API of earlier releases.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -81,7 +81,7 @@ macro_rules! written_as_private {
 }
 written_as_private!(Order, Command);
 
-/// An order in the supervisor's queue.
+/// An operator's command that waits in the supervisor's queue, with the handle for replying to it.
 #[derive(Debug)]
 pub struct PendingOrder {
     pub order: Order,
@@ -89,15 +89,16 @@ pub struct PendingOrder {
 }
 
 impl PendingOrder {
-    /// Wraps an order that was triggered by a signal. Its reply is discarded.
+    /// Wraps a command that was triggered by a Unix signal. Its reply is discarded.
     pub fn from_signal(order: Order) -> PendingOrder {
         let reply = Reply::to_nobody();
         PendingOrder { order, reply }
     }
 }
 
-/// Returns a sender for private orders. A new thread converts each order to the released type and
-/// forwards it to `released`. Orders that the released type lacks are rejected.
+/// Adapts `released` to the internal `PendingOrder` type. A new thread converts each command from
+/// the returned sender to the public type, and forwards it to `released`. Commands that the public
+/// type cannot represent are rejected.
 pub(super) fn private_sender(released: Sender<PendingOrder>) -> Sender<order::PendingOrder> {
     let (sender, receiver) = bounded::<order::PendingOrder>(0);
     std::thread::spawn(move || {
@@ -114,8 +115,8 @@ pub(super) fn private_sender(released: Sender<PendingOrder>) -> Sender<order::Pe
     sender
 }
 
-/// Returns a receiver of private orders. A new thread reads each order from `released`, converts
-/// it, and forwards it to that receiver.
+/// Adapts `released` to the internal `PendingOrder` type. A new thread reads each command from
+/// `released`, converts it, and forwards it to the returned receiver.
 pub(super) fn private_receiver(released: Receiver<PendingOrder>) -> Receiver<order::PendingOrder> {
     let (sender, receiver) = bounded(crate::control::MAX_PENDING_ORDERS);
     std::thread::spawn(move || {
@@ -141,8 +142,8 @@ pub trait StatusSource: Send + Sync {
     }
 }
 
-/// Implements `$trait` for `$type` by forwarding each call to `$other`. This connects the released
-/// and the private `StatusSource` trait.
+/// Implements `$trait` for `$type` by forwarding each call to `$other`. This connects the public
+/// `StatusSource` trait and the internal trait of the same name.
 macro_rules! status_source {
     ($trait:path, $type:ty, |$this:ident| $source:expr, $other:path) => {
         impl $trait for $type {
@@ -173,7 +174,8 @@ status_source!(
 );
 
 impl ControlSocket {
-    /// Opens the control socket beside the PID file. Received orders are sent to `orders`.
+    /// Opens the control socket beside the PID file. Commands that change something in the process
+    /// are forwarded to `orders`.
     pub fn open(
         pid_file: &PidFile,
         orders: Sender<PendingOrder>,

@@ -1,5 +1,6 @@
-//! Released methods of groups and health checks, kept for compatibility. They take the released
-//! `Config`, or use a `GroupId` where the program now uses a `StickId`.
+//! Methods of groups and health checks from the public API of earlier releases, kept for
+//! compatibility. They take the old `Config` type, or use a `GroupId` where the program now uses a
+//! `StickId`.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -16,7 +17,7 @@ use crate::health::{HealthView, Plan};
 use crate::net::address::Port;
 
 impl Group {
-    /// Creates a group from its configuration and its target for each listened port.
+    /// Creates a group from its configuration and its target for each listening port.
     pub fn new(
         config: &GroupConfig,
         targets: BTreeMap<Port, Target>,
@@ -31,7 +32,7 @@ impl Group {
         )
     }
 
-    /// Returns the group's target for each listened port.
+    /// Returns the group's target for each listening port.
     pub fn targets(&self) -> &BTreeMap<Port, Target> {
         let made = |port| Some((port, self.targets.get(port)?.clone()));
         self.targets.by_port.get_or_init(|| {
@@ -47,7 +48,8 @@ impl Group {
         self.stick_id.as_number()
     }
 
-    /// Returns a copy of this group that shares its counters, health status and operator's orders.
+    /// Returns a copy of this group. The copy shares the group's counters, its health status, and
+    /// any drain or disable order from an operator.
     pub(super) fn copy(&self) -> Group {
         Group {
             name: self.name.clone(),
@@ -81,7 +83,8 @@ impl GroupCounters {
 }
 
 impl GroupRegistry {
-    /// Ends the drain of each group for whose stick id `gone` returns `true`.
+    /// Resets the `drain_timeout` timer of each group that `gone` selects. `gone` receives the
+    /// group's id in the stick table.
     pub fn forget_draining(&self, gone: impl Fn(GroupId) -> bool) {
         self.end_draining(|id| gone(id.as_number()));
     }
@@ -118,7 +121,7 @@ impl Plan {
 
 impl HealthView {
     /// Returns the stick-table id, status and reason of each group that is not Up because of its
-    /// health checks.
+    /// health checks, or because DNS no longer returns its discovered address.
     pub fn statuses(&self) -> Vec<(GroupId, Status, String)> {
         let groups = self.groups_not_up().into_iter();
         groups
@@ -145,8 +148,9 @@ impl SavedGroups {
         self.update_for(&config.private())
     }
 
-    /// Writes the groups' stick-table ids and saved orders into `registry`, from which the groups
-    /// are next rebuilt. `config` is the configuration currently in use.
+    /// Writes the groups' stick-table ids and operators' saved drain and disable orders into
+    /// `registry`. They take effect when the groups are next rebuilt. `config` is the configuration
+    /// currently in use.
     pub fn register(&self, config: &Config, registry: &GroupRegistry) {
         self.apply_to(&config.private(), registry);
     }
@@ -161,13 +165,15 @@ impl GroupUpdate {
     }
 
     /// Converts a group's id in a standalone node's stick table to its id in the cluster that takes
-    /// over that table.
+    /// over that table. Returns `None` if the group was removed and the cluster uses its id for
+    /// another group.
     pub fn number_for_cluster(&self, stick_id: GroupId) -> Option<GroupId> {
         released(self.id_in_cluster(stick_id.private()))
     }
 
-    /// Writes the groups' stick-table ids and saved orders into `registry`, from which the groups
-    /// are next rebuilt. `config` is the configuration that was passed to `SavedGroups::compare`.
+    /// Writes the groups' stick-table ids and operators' saved drain and disable orders into
+    /// `registry`. They take effect when the groups are next rebuilt. `config` is the configuration
+    /// that was passed to `SavedGroups::compare`.
     pub fn register(&self, config: &Config, registry: &GroupRegistry) {
         self.apply_to(&config.private(), registry);
     }

@@ -1,4 +1,5 @@
-//! Declares released types that mirror private ones, field by field.
+//! Declares the public types of earlier releases as field-by-field copies of the private types that
+//! the program now uses, with conversions in both directions.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -6,19 +7,20 @@ use std::sync::Arc;
 use crate::config::GroupId;
 use crate::groups::StickId;
 
-/// A released type, which converts to and from its private counterpart.
+/// A public type of an earlier release. It converts to and from the private type that the program
+/// now uses in its place.
 pub(super) trait Mirror: Sized {
     type Private;
 
     fn private(self) -> Self::Private;
 
-    /// Converts a private value to the released type. Returns `None` if the value contains an enum
-    /// variant that the released type lacks.
+    /// Converts a private value to the public type. Returns `None` if the value contains an enum
+    /// variant or option that the public type lacks.
     fn released(private: Self::Private) -> Option<Self>;
 }
 
-/// Converts a private value to its released type. Use this only for types that contain no enum, for
-/// which [`Mirror::released`] cannot fail.
+/// Converts a private value to its public type. Use this only for types that contain no enum,
+/// because only then can [`Mirror::released`] not fail.
 pub(super) fn released<T: Mirror>(private: T::Private) -> T {
     T::released(private).expect("only an enum can lack a variant")
 }
@@ -27,7 +29,7 @@ pub(super) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 
-/// A `GroupId` in a released type corresponds to a `StickId` in the private type.
+/// A `GroupId` in a public type corresponds to a `StickId` in the private type.
 impl Mirror for GroupId {
     type Private = StickId;
 
@@ -100,8 +102,8 @@ impl<T: Mirror<Private: Clone> + Clone> Mirror for Arc<T> {
     }
 }
 
-/// Implements `Mirror` as the identity, for types that the program still uses as they were
-/// released.
+/// Implements `Mirror` without any conversion, for public types that the program still uses
+/// unchanged.
 macro_rules! unchanged {
     ($($type:ty),+ $(,)?) => {$(
         impl $crate::released::mirror::Mirror for $type {
@@ -128,13 +130,13 @@ unchanged!(
     std::time::Duration
 );
 
-/// Declares a released struct or enum and implements `Mirror` for it. Write
-/// `pub struct Released = Private { … }`, or the same with `enum`.
+/// Declares a public struct or enum that mirrors a private one, and implements `Mirror` for it.
+/// Write `pub struct Released = Private { … }`, or the same with `enum`.
 ///
 /// - The single field of a tuple variant needs a name: `Passed(index: Index)`.
 /// - `+ field,` at the end of a struct names a field that only the private struct has.
 /// - `; not flag` names a field that only the private variant has. The variant converts to the
-///   released type only if that field has its default value.
+///   public type only if that field has its default value.
 /// - `, after method` calls `method` on the private value to simplify it before the conversion.
 macro_rules! mirror {
     ($(#[$attribute:meta])* pub struct $name:ident = $private:ty { $($field:ident: $type:ty,)+ $(+ $new:ident,)* }) => { $(#[$attribute])* pub struct $name {

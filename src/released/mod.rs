@@ -9,10 +9,11 @@
 //! A `Config` that was read from a file also preserves newer settings for which it has no field.
 //! Other newer features are not available through these items.
 
-// Allow undocumented fields and variants here: the released versions have their documentation.
+// Allow undocumented fields and variants here. They are documented in the earlier releases that
+// introduced them.
 #![allow(missing_docs)]
-// Allow these lints, which fire while a private type has exactly the same fields and variants as
-// its released counterpart.
+// Allow these lints. They fire as long as an internal type has exactly the same fields and variants
+// as its public copy in this module.
 #![allow(clippy::needless_update, unreachable_patterns)]
 
 pub mod cli;

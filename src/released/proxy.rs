@@ -1,4 +1,5 @@
-//! The released `Generation` type and the proxy's methods that use it, kept for compatibility. This
+//! The `Generation` type (a snapshot of the running configuration) from the public API of earlier
+//! releases, and the proxy's methods that use it. They are kept for compatibility. This
 //! `Generation` has the top-level service's data in its own fields.
 
 use std::sync::Arc;
@@ -55,7 +56,7 @@ impl Generation {
         }
     }
 
-    /// Builds a generation from `config`, including its groups and their targets.
+    /// Builds a snapshot of the configuration `config`, including its groups and their targets.
     pub fn new(
         number: u64,
         config: Config,
@@ -70,8 +71,8 @@ impl Generation {
         }
     }
 
-    /// Builds a new generation with the same groups as this one. The groups keep their health
-    /// status and their operators' orders.
+    /// Builds a new configuration snapshot with the same groups as this one. The groups keep their
+    /// health status and any drain or disable order from an operator.
     pub fn rebuilt(
         &self,
         number: u64,
@@ -93,7 +94,8 @@ impl Generation {
         self.private.warnings()
     }
 
-    /// Returns this generation's id for the group that had `id` in the generation `before`.
+    /// Converts a group's `id` in the older configuration `before` to its id in this configuration.
+    /// The ids differ if a reload has renumbered the group.
     pub fn number_of(&self, id: GroupId, before: &Generation) -> GroupId {
         let group = before.groups.get(id);
         group.map_or(id, |group| self.groups.number_for(group.stick_id))
@@ -176,8 +178,9 @@ impl View {
         Arc::new(Generation::of(self.in_force()))
     }
 
-    /// Returns the total traffic of all groups that are not in `generation`. Connections that are
-    /// still open are not included.
+    /// Returns the total traffic counters of all groups that are missing from the configuration
+    /// `generation`, such as removed groups. The number of open connections in the result is always
+    /// zero.
     pub fn other_groups(&self, generation: &Generation) -> GroupTraffic {
         self.groups_except(&generation.groups)
     }

@@ -1,5 +1,5 @@
-//! Released types of the cluster's replicated stick table, kept for compatibility. They use
-//! `GroupId` where the program now uses `StickId`.
+//! Types of the cluster's replicated stick table from the public API of earlier releases, kept for
+//! compatibility. They use `GroupId` where the program now uses `StickId`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -78,8 +78,8 @@ impl Replica {
         released(self.stick(key))
     }
 
-    /// Returns the most recent valid stick of this client address, among the sticks that have a
-    /// usable group and a key with a first-message slice.
+    /// Returns the most recent unexpired stick of this client address whose group is usable. Only
+    /// keys that include bytes from a client's first message are considered.
     pub fn latest_of(&self, ip: ClientIp) -> Option<(Key, ReplicaEntry)> {
         released(self.latest_stick(ip))
     }
@@ -230,8 +230,8 @@ impl Node {
         self.submit_ops(ops.private())
     }
 
-    /// Returns this process's member record, or `None` unless the Raft log lists the process as
-    /// registered and present.
+    /// Returns this process's member record. Returns `None` if the process is not registered in the
+    /// Raft log, or if the leader has declared its node absent after a long silence.
     pub fn own_registration<'a>(&self, agreed: &'a Agreed) -> Option<&'a AgreedMember> {
         agreed.clone().private().registration_of(self.identity())?;
         agreed.members.get(&self.identity().node)

@@ -1,5 +1,5 @@
-//! Released stick table types, kept for compatibility. They use `GroupId` both for a group's
-//! configured number and for its id in the stick table.
+//! Stick table types from the public API of earlier releases, kept for compatibility. They use
+//! `GroupId` both for a group's configured number and for its id in the stick table.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -25,7 +25,7 @@ unchanged!(EntryRef, Key, Refusal);
 mirror! {
     /// The stick table's decision on where a connection goes. A decision that is returned directly
     /// names the group by its configured number. A decision that is delivered after `Wait` uses the
-    /// group's stick id.
+    /// group's id in the stick table, which differs if the group was renumbered.
     #[derive(Clone, Copy, Debug, PartialEq, Eq)]
     pub enum Route = route::Route { Group(assignment: Assignment), Refuse(refusal: Refusal), Wait, }
 }
@@ -97,7 +97,8 @@ fn numbers(ids: &[StickId], groups: &Groups) -> Vec<GroupId> {
     ids.iter().map(|&id| groups.number_for(id)).collect()
 }
 
-/// The released interface through which the proxy uses a stick table.
+/// The interface through which the proxy uses a stick table, in the form that earlier releases
+/// published.
 pub trait StickTable: Send + Sync {
     fn route(&self, request: &RouteRequest<'_>) -> Route;
     fn still_holds(&self, entry: EntryRef, groups: &Groups, now: Millis) -> bool;
@@ -150,7 +151,7 @@ pub trait StickTable: Send + Sync {
     }
 }
 
-/// Generates the methods that have the same signature in the released and the private `StickTable`
+/// Generates the methods that have the same signature in the public and the private `StickTable`
 /// trait. Each method forwards to `self.other_side()`, which has the type `$table`.
 macro_rules! same_methods {
     ($table:ty) => {
@@ -179,8 +180,8 @@ macro_rules! same_methods {
     )+};
 }
 
-/// Gives access to a stick table through the opposite `StickTable` trait: the private trait when
-/// implementing the released one, and vice versa.
+/// Gives access to a stick table through the other of the two `StickTable` traits. Implementations
+/// of the public trait use it to call the private trait, and vice versa.
 trait OtherSide<T: ?Sized> {
     fn other_side(&self) -> &T;
 }
@@ -232,8 +233,8 @@ macro_rules! released_trait_for {
 }
 released_trait_for!(Table, Node);
 
-/// Adapts an external implementation of the released `StickTable` trait to the private trait that
-/// the proxy uses.
+/// Adapts an external implementation of the public `StickTable` trait to the private trait that the
+/// proxy uses.
 pub(super) struct OtherTable(pub Arc<dyn StickTable>);
 
 impl OtherSide<dyn StickTable> for OtherTable {
@@ -298,8 +299,8 @@ impl route::StickTable for OtherTable {
     }
 }
 
-/// Returns the groups of the top-level service that accept any new client on `port`, except the
-/// groups in `tried`.
+/// Returns the groups of the top-level service that a new client on `port` could get, except the
+/// groups in `tried`. The client is assumed to be listed in no group's `clients` setting.
 pub fn candidates<'g>(groups: &'g Groups, port: Port, tried: &[GroupId]) -> Vec<&'g Group> {
     let (ip, slice) = (ClientIp::NONE, None);
     let tried = tried

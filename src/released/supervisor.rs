@@ -1,5 +1,5 @@
-//! Released functions that start the process from a `Config` and use the released order types. They
-//! are kept for compatibility.
+//! Functions that start and run the process, from the public API of earlier releases. They use the
+//! old `Config` and `PendingOrder` types, and are kept for compatibility.
 
 use std::path::PathBuf;
 

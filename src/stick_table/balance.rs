@@ -16,7 +16,8 @@ use super::{RouteRequest, rendezvous};
 /// Largest number of groups that are compared one by one. For so few groups, that is faster than
 /// keeping them ranked in a tree.
 const MAX_UNRANKED: usize = 16;
-/// The fixed-point value that represents one new client in [`Balancer::allowances`].
+/// The credit that a group in slow start needs in order to get one new client. Credits are
+/// fixed-point numbers (see [`Balancer::allowances`]).
 const WHOLE_KEY: u64 = 1 << 32;
 
 /// Chooses groups for new clients, and keeps the state of round robin and slow start.
@@ -30,8 +31,9 @@ pub(super) struct Balancer {
     last_time_ms: AtomicU64,
     /// Ignore each service's `balance` setting, and use the policy that the caller passes.
     pub ignores_service_balance: AtomicBool,
-    /// Hash the groups' configured numbers instead of their stick ids, even in a cluster. This
-    /// matches the choices of nodes with an earlier version.
+    /// Whether to choose as nodes of an earlier version do, so that both versions agree. They hash
+    /// a group's configured number instead of its `StickId`, and have no special rule for
+    /// `key = "everybody"`.
     pub hashes_numbers: AtomicBool,
 }
 
@@ -50,14 +52,14 @@ impl<'g> Choice<'g, '_> {
         candidates_for(self.groups, self.port, self.key, self.tried, self.now)
     }
 
-    /// Returns the group `slot_in`, in which the connection already has a slot, if that group may
-    /// take this client.
+    /// Returns the group `slot_in` if it may take this client. `slot_in` is the group in which the
+    /// connection has already reserved room under `max_connections`.
     fn with_slot(&self, slot_in: Option<GroupId>) -> Option<&'g Group> {
         slot_in.and_then(|id| self.candidates().into_iter().find(|group| group.id == id))
     }
 
-    /// Returns whether `group` can take the client now: it has a free slot, was not tried yet,
-    /// serves the port, and has not just failed a connect.
+    /// Returns whether `group` can take the client now: it is below its `max_connections`, was not
+    /// tried yet, serves the port, and has not just failed a connect.
     fn accepts(&self, group: &Group) -> bool {
         group.counters.slots.has_room()
             && !self.tried.contains(&group.stick_id)
@@ -78,8 +80,9 @@ pub(super) enum Rule {
 
 /// The entry points that the stick tables call.
 impl Balancer {
-    /// Works like [`Balancer::choose`], but prefers the group `slot_in`, in which the connection
-    /// already has a slot, if that group may take this client.
+    /// Works like [`Balancer::choose`], but prefers the group `slot_in` if it may take this client.
+    /// `slot_in` is the group in which the connection has already reserved room under
+    /// `max_connections`.
     pub fn choose_with<'g>(
         &self,
         policy: Balance,
@@ -100,7 +103,8 @@ impl Balancer {
             .or_else(|| self.choose(policy, groups, port, key, &[], now))
     }
 
-    /// Chooses the group for a new client on `port`, skipping the groups in `tried`.
+    /// Chooses the group for a new client on `port`, skipping the groups in `tried`. The `balance`
+    /// setting of the client's service overrides `policy`, unless `ignores_service_balance` is set.
     ///
     /// Groups below their `max_connections` are preferred. If all groups are full, the limit is
     /// ignored for the choice.
@@ -129,7 +133,9 @@ impl Balancer {
         )
     }
 
-    /// Chooses the group that a node without a leader would choose, which normally means by hash.
+    /// Chooses the group that a cluster node without a leader would choose. Such nodes hash the
+    /// key, so that they agree without communicating. With `key = "everybody"`, they may instead
+    /// take the first group in the configuration file.
     pub fn choose_without_leader<'g>(
         &self,
         groups: &'g Groups,
@@ -149,8 +155,9 @@ impl Balancer {
         )
     }
 
-    /// Returns the selection rule for `policy`. With `key = "everybody"`, the rule is the first
-    /// candidate in the configuration file, unless the file sets `balance = "hash"`.
+    /// Returns the selection rule for `policy`. With `key = "everybody"`, the rule picks the
+    /// candidate that comes first in the configuration file, unless the file sets
+    /// `balance = "hash"`.
     fn rule_for_key(&self, policy: Balance, groups: &Groups, key: KeyRef<'_>) -> Rule {
         let is_everybody = key.ip.is_everybody() && !self.hashes_numbers.load(Ordering::Relaxed);
         match policy {
@@ -271,7 +278,8 @@ impl Balancer {
                 }
                 highest.group
             }
-            // Leave this rule to the full scan. It is rare: `key = "everybody"` has only one stick.
+            // Leave this rule to the full scan of all groups. Speed does not matter here: the rule
+            // only applies to `key = "everybody"`, where all clients share one stick.
             Rule::FirstInFile => None,
         }
     }
@@ -341,7 +349,8 @@ impl Balancer {
         for group in starting {
             let share = u128::from(group.parts(now)) * u128::from(WHOLE_KEY) / u128::from(whole);
             let allowance = allowances.entry(group.id).or_insert(0);
-            // Cap the credit at two clients, so that the group cannot get a burst of clients.
+            // Cap the group's slow-start credit at two clients, so that it cannot get a burst of
+            // clients.
             *allowance = (2 * WHOLE_KEY).min(*allowance + share as u64);
         }
         let has_one = |group: &Group| allowances.get(&group.id) >= Some(&WHOLE_KEY);
@@ -353,8 +362,8 @@ impl Balancer {
         Some(chosen)
     }
 
-    /// Returns a function that selects which id of a group is hashed. Cluster nodes hash the stick
-    /// id, because their configuration files may number the groups differently.
+    /// Returns a function that selects which of a group's two ids is hashed. Cluster nodes hash the
+    /// `StickId`, because their configuration files may give the group different `GroupId`s.
     fn hashed_id(&self, groups: &Groups) -> impl Fn(GroupId, StickId) -> GroupId {
         let by_stick_id = groups.are_of_cluster() && !self.hashes_numbers.load(Ordering::Relaxed);
         move |id, stick_id| {
@@ -431,8 +440,9 @@ pub(crate) fn possible_groups<'g>(
     possible
 }
 
-/// Returns the group to which the stick of `key = "everybody"` moves after health checks have taken
-/// `from` out, even if no client connects. The new group must currently pass its own checks.
+/// Returns the group to fail over to when `from` has failed its health checks. This is used for
+/// `key = "everybody"`, whose shared stick moves even if no client connects. The new group must
+/// currently pass its own checks.
 pub(crate) fn successor<'g>(
     groups: &'g Groups,
     from: &Group,
@@ -449,9 +459,11 @@ pub(crate) fn successor<'g>(
     ports.find_map(|(port, _)| balancer.choose(balance, groups, port, key, &passed_over, now))
 }
 
-/// Keeps only the candidates that have a free connection slot. If all are full, keeps them all.
+/// Keeps only the candidates that are below their `max_connections`. If all are full, keeps them
+/// all.
 pub(super) fn with_room(mut candidates: Vec<&Group>) -> Vec<&Group> {
-    // Read each group's `has_room` only once, because other workers take and free slots meanwhile.
+    // Read each group's `has_room` only once, because other workers open and close connections
+    // meanwhile.
     let mut with_room = 0;
     for at in 0..candidates.len() {
         if candidates[at].counters.slots.has_room() {

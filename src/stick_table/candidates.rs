@@ -22,9 +22,9 @@ use crate::net::address::Port;
 use crate::util::clock::Millis;
 
 /// Returns the groups that may take this new client on `port`, in ascending order of id, without
-/// the groups in `tried`. The result may include full groups.
+/// the groups in `tried`. The result may include groups that have reached `max_connections`.
 ///
-/// Groups whose target has just failed a connect are left out, unless all have failed.
+/// Groups whose server has just failed a connect are left out, unless no other group is available.
 pub(crate) fn candidates_for<'g>(
     groups: &'g Groups,
     port: Port,
@@ -66,9 +66,12 @@ pub(crate) fn candidates_for<'g>(
     last_resort
 }
 
-/// Returns the cached list of groups (the lineup) for this client, with its pool. This is a fast
-/// path for [`candidates_for`]: the candidates are the lineup's members that serve the port, were
-/// not tried and have not just failed, provided there is at least one.
+/// Returns the pool of groups whose `clients` setting best matches this client, and the pool's
+/// cached list of groups that take new clients. Returns `None` if no single pool applies.
+///
+/// This is a fast path for [`candidates_for`]. The caller must still skip groups that do not serve
+/// the port, were already tried, or have just failed a connect. If no group is left, it must fall
+/// back on `candidates_for`.
 pub(super) fn lineup_for<'g>(
     groups: &'g Groups,
     key: KeyRef<'_>,
@@ -85,7 +88,8 @@ pub(super) fn lineup_for<'g>(
         .peekable();
     while let Some((closeness, pool)) = listing.next() {
         if listing.peek().is_some_and(|(next, _)| *next == closeness) {
-            return None; // Skip the fast path, because two pools match the client equally well.
+            // Skip the fast path, because two `clients` entries match the client equally well.
+            return None;
         }
         let lineup = pool.lineup(groups, now, keep_first_choice);
         if lineup.has_up || groups.service(service).is_some_and(|it| it.strict_clients) {
@@ -98,8 +102,9 @@ pub(super) fn lineup_for<'g>(
     ))
 }
 
-/// Narrows `up` to the groups that [`trusted`] accepts, and then to those with the lowest `backup`
-/// rank. All groups in `up` must be Up and match the client equally well.
+/// Narrows `up` to the groups that new clients get first. Groups that have never passed a health
+/// check are dropped (see [`trusted`] for the details). Of the rest, only those with the lowest
+/// `backup` rank are kept. All groups in `up` must be Up and match the client equally well.
 fn keep_first_choice(up: &mut Vec<&Group>) {
     let wanted = trusted(up);
     up.retain(|group| Some(group.health.first_check()) == wanted);
@@ -118,18 +123,21 @@ fn best_fit(groups: &Groups, key: KeyRef<'_>) -> Fit {
     closest.map_or(Fit::ForAnybody, |(it, _)| Fit::Reserved(Reverse(it)))
 }
 
-/// Returns whether a failed connect to `group` is enough to send new clients to a backup group.
+/// Returns whether a failed connect to `group` is enough to send new clients to a backup group. It
+/// is not enough in two cases:
 ///
-/// It is not enough if a health check can take the group out: one refused connect must not make a
-/// second database server take writes. Nor is it enough with `key = "everybody"` and `failback`,
-/// which would have to reset all connections to test whether the server is back.
+/// - The group has a health check that decides its status. One refused connect must not make a
+///   second database server take writes.
+/// - The service uses `key = "everybody"` with `failback`. Testing whether the first server is back
+///   would then reset all connections.
 fn failed_connect_allows_backup(group: &Group, key: KeyRef<'_>) -> bool {
     let resets_to_return = group.settings.service.failback && key.ip.is_everybody();
     !group.settings.has_deciding_check() && !resets_to_return
 }
 
 /// Returns the groups that are Up, serve the port, and match the client best by their `clients`
-/// setting. With `strict_clients`, the result is empty if all of the best-matching groups are out.
+/// setting. With `strict_clients`, the result is empty if the client is listed in `clients` but
+/// none of the best-matching groups is Up.
 pub(super) fn up_for<'g>(groups: &'g Groups, port: Port, key: KeyRef<'_>) -> Vec<&'g Group> {
     let of_service = groups.of_service(key.ip.service());
     let up = of_service.filter(|group| group.status() == Status::Up && group.serves(port));
@@ -142,8 +150,9 @@ pub(super) fn up_for<'g>(groups: &'g Groups, port: Port, key: KeyRef<'_>) -> Vec
     up
 }
 
-/// With `strict_clients`, returns the match that a group needs in order to serve this client.
-/// Returns `None` without `strict_clients`, or if no group lists the client in `clients`.
+/// Returns how closely a group's `clients` setting must match this client for `strict_clients` to
+/// allow the group. This is the best match among the groups configured for `port`, whatever their
+/// status. Returns `None` without `strict_clients`, or if none of these groups lists the client.
 pub(super) fn strict_fit(groups: &Groups, port: Port, key: KeyRef<'_>) -> Option<Fit> {
     let service = groups.service(key.ip.service());
     let of_service = groups.of_service(service.filter(|it| it.strict_clients)?.id);
@@ -153,7 +162,8 @@ pub(super) fn strict_fit(groups: &Groups, port: Port, key: KeyRef<'_>) -> Option
 }
 
 /// Returns whether `strict_clients` refuses a known client whose stick points to `group`. This
-/// happens if other groups match the client more closely by `clients`, and none of them is Up.
+/// happens if `group` is not among the groups that match the client best by `clients`, and none of
+/// those groups is Up.
 pub(crate) fn is_refused_strictly(
     groups: &Groups,
     group: &Group,
@@ -184,11 +194,13 @@ pub(super) fn fit(group: &Group, key: KeyRef<'_>) -> Fit {
     listed.map_or(Fit::ForOthers, |it| Fit::Reserved(Reverse(it)))
 }
 
-/// Returns whether a better group than `group` is available for a known client: a group that
-/// matches it more closely by `clients`, or, with `failback`, a group of a lower backup rank.
+/// Returns whether a better group than `group` is available for a client that has a stick. A group
+/// is better if its `clients` setting matches the client more closely or, with `failback`, if it
+/// has a lower `backup` rank.
 ///
-/// Any other group is better if `discover` has given up the address of `group`. For
-/// `key = "everybody"`, whose stick never expires, this applies as soon as the address leaves DNS.
+/// Any available group is better if `group` comes from `discover`, and its address left DNS some
+/// time ago or has failed since. For `key = "everybody"`, whose stick never expires, this applies
+/// as soon as the address leaves DNS.
 pub(crate) fn is_outranked(
     groups: &Groups,
     group: &Group,
@@ -202,8 +214,9 @@ pub(crate) fn is_outranked(
         let backup = it.settings.service.failback.then(|| it.backup_rank());
         (has_left, fit(it, key), backup)
     };
-    // Without a health check, only a client's connect can show that a failed server is back. Let
-    // this client try only if it is sure to return to its current group after a failure.
+    // Without a health check, only a client's connect can show that a failed server is back. Use
+    // this client for that test only if it is sure to get its current group again when the connect
+    // fails. That requires that no other group is as good as the current one.
     let may_try = |other: &Group| {
         let is_equal = |it: &&Group| it.status() == Status::Up && rank(it) == rank(group);
         let equals = groups.of_service(group.service).filter(is_equal);
@@ -228,11 +241,13 @@ pub(crate) fn is_outranked(
             .any(is_better)
 }
 
-/// Returns whether a known client should get another group although its current group is usable.
+/// Returns whether a client that has a stick should get another group although its current group is
+/// usable.
 ///
 /// - `is_idle`: the client has no open connection.
-/// - `may_move`: this connection starts a session. A further connection of a running session, on
-///   another port, does not move the client to a better group.
+/// - `may_move`: this connection may move the client to a better group. A follow-up connection on
+///   another port may not, because it must reach the same server as the client's earlier
+///   connection.
 pub(crate) fn leaves_group(
     groups: &Groups,
     group: &Group,
@@ -252,17 +267,17 @@ pub(crate) fn awaits_first_checks(groups: &Groups, port: Port, key: KeyRef<'_>) 
 }
 
 /// Returns the `FirstCheck` state that a group needs in order to get new clients. This is `Passed`,
-/// or `Failed` if none of `groups` has ever passed its checks. Returns `None` while first results
-/// are still awaited.
+/// or `Failed` if none of `groups` has ever passed its health checks. Returns `None` while the
+/// first health check results are still awaited.
 ///
-/// Backups are considered only after all groups of lower ranks have failed, so a backup cannot win
-/// just because its check finishes first.
+/// A backup group is considered only after all groups with a lower `backup` rank have failed their
+/// first check. So a backup cannot win just because its check finishes first.
 pub(super) fn trusted(groups: &[&Group]) -> Option<FirstCheck> {
     let mut done: Option<BackupRank> = None;
     let ranks = || groups.iter().map(|group| group.backup_rank());
     while let Some(rank) = ranks().filter(|&it| Some(it) > done).min() {
         let of_rank = groups.iter().filter(|group| group.backup_rank() == rank);
-        // Collect the `FirstCheck` states of this rank's groups as a bit set.
+        // Collect the `FirstCheck` states of the groups with this `backup` rank as a bit set.
         let found = of_rank.fold(0_u8, |found, it| found | 1 << it.health.first_check() as u8);
         let has = |first: FirstCheck| found & 1 << first as u8 != 0;
         if has(FirstCheck::Passed) && !has(FirstCheck::Running) {

@@ -9,23 +9,23 @@ use arc_swap::ArcSwap;
 
 use crate::groups::{GroupCounters, GroupRegistry, StickId};
 
-/// Counters of a stick table. `entries` is the current value; all others are totals since the table
-/// was created.
+/// Counters of a stick table. `entries` is the current value. All others are running totals, which
+/// continue across an upgrade.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[serde(default)]
 pub struct Counts {
     /// Number of sticks in the table, including expired sticks that were not removed yet.
     pub entries: u64,
-    /// Number of times a client without a valid stick was given a group.
+    /// Number of times a group was chosen for a client that had no stick or an expired stick.
     pub assignments: u64,
-    /// Number of connections that were routed by an existing valid stick.
+    /// Number of connections that were routed by an existing, unexpired stick.
     pub hits: u64,
-    /// Number of valid sticks that were given another group, for example because their group was
-    /// Disabled, removed or dead.
+    /// Number of unexpired sticks that were given another group, for example because their group
+    /// was Disabled or removed, or its server had failed.
     pub reassignments: u64,
     /// Number of new sticks that were moved because their first connection could not use the group.
-    /// The group was unreachable, full, or could not be reached from the client's address
-    /// (`transparent`).
+    /// The group's server was unreachable, was full, or could not be reached from the client's
+    /// address (`transparent`).
     pub moves: u64,
     /// Number of sticks that expired.
     pub expiries: u64,

@@ -7,7 +7,8 @@ use crate::config::is_service_name;
 use crate::util::bytes::hex_digit;
 
 /// A client's IP address in the form used in keys. IPv4 is stored as IPv4-mapped IPv6, and IPv6 is
-/// truncated to `key_ipv6_prefix` bits.
+/// truncated to `key_ipv6_prefix` bits. Some keys hold a hash in a reserved IPv6 range instead of a
+/// real address (see [`KeyRef::ip`]).
 #[derive(
     Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, serde::Serialize, serde::Deserialize,
 )]
@@ -86,11 +87,13 @@ impl std::fmt::Debug for ClientIp {
 /// A borrowed stick table key, which identifies a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct KeyRef<'a> {
-    /// The client's address, or a synthetic address if the key has no address or belongs to a named
-    /// service.
+    /// The client's IP address. If the key does not use that address, or belongs to a service
+    /// configured as `[services.NAME]`, this is instead a hash in a reserved IPv6 range.
     pub ip: ClientIp,
     /// The key's bytes from the client's first message. `None` if the key type does not use that
-    /// message, or if the message did not arrive in time.
+    /// message, or if the message did not arrive in time. For a service configured as
+    /// `[services.NAME]`, this is always set and also encodes the service's name and the client's
+    /// real address.
     pub slice: Option<&'a [u8]>,
 }
 
@@ -98,7 +101,8 @@ pub struct KeyRef<'a> {
 const ANY_ADDRESS: &str = "*";
 
 impl<'a> KeyRef<'a> {
-    /// Creates a key that identifies a client by `slice` alone, whatever its IP address.
+    /// Creates a key that identifies a client only by `slice` (bytes from its first message),
+    /// whatever its IP address.
     ///
     /// Tables are sharded by address, so the key gets a synthetic address: a hash of the slice in
     /// the discard block 100::/64 (RFC 6666). That address is stored on disk, so its computation
@@ -118,7 +122,8 @@ impl<'a> KeyRef<'a> {
         self.ip != KeyRef::without_address(self.slice).ip
     }
 
-    /// Returns the key's address for display, or `*` if the key has no address.
+    /// Returns the field `ip` for display, or `*` for a key that was created by
+    /// [`KeyRef::without_address`].
     pub fn address(&self) -> &dyn std::fmt::Display {
         match self.has_address() {
             true => &self.ip,
@@ -138,10 +143,12 @@ impl<'a> KeyRef<'a> {
 /// An owned stick table key, which identifies a client.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, serde::Serialize, serde::Deserialize)]
 pub struct Key {
-    /// The client's address, or a synthetic address if the key has no address or belongs to a named
-    /// service.
+    /// The client's IP address. If the key does not use that address, or belongs to a service
+    /// configured as `[services.NAME]`, this is instead a hash in a reserved IPv6 range.
     pub ip: ClientIp,
-    /// The key's bytes from the client's first message, if it has any.
+    /// The key's bytes from the client's first message, if it has any. For a service configured as
+    /// `[services.NAME]`, this is always set and also encodes the service's name and the client's
+    /// real address.
     pub slice: Option<Box<[u8]>>,
 }
 
@@ -191,7 +198,7 @@ impl Key {
 /// The reason why a text cannot be parsed as a key.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum KeyError {
-    /// The text before the first slash is not an IP address.
+    /// The key's address part, before the first slash, is neither an IP address nor `*`.
     #[error("{0:?} is not an IP address; a key is `ADDRESS` or `ADDRESS/SLICE`")]
     Address(String),
     /// The key's slice (the text after the slash) contains a byte that must be written as `\xNN`.
@@ -247,9 +254,10 @@ fn parse_slice(text: &str) -> Result<Vec<u8>, KeyError> {
     Ok(bytes)
 }
 
-/// Formats a key as `ip` or `ip/slice`, with the prefix `service@` for a named service. In the
-/// slice, a backslash becomes `\\`, and a space or unprintable byte becomes `\xNN`. A key is
-/// therefore always one word in a log line.
+/// Formats a key as `ip` or `ip/slice`, with the prefix `NAME@` for a service configured as
+/// `[services.NAME]`. A key without an address shows `*` for `ip`. In the slice, a backslash
+/// becomes `\\`, and a space or unprintable byte becomes `\xNN`. A key is therefore always one word
+/// in a log line.
 impl std::fmt::Display for KeyRef<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let parts = self.parts();

@@ -8,7 +8,8 @@ use super::ClientIp;
 use crate::config::{LONGEST_EXPIRATION, ProcessSettings, ServiceId};
 use crate::util::clock::in_ms;
 
-/// The `expiration` in milliseconds of each named service whose value differs from the top level's.
+/// The `expiration` in milliseconds of each service whose value differs from the top-level
+/// `expiration`.
 pub(crate) type ServiceExpirations = Arc<BTreeMap<ServiceId, u64>>;
 
 /// The `expiration` of each service.
@@ -67,14 +68,14 @@ impl Expirations {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Lifetime {
     Limited(Duration),
-    /// The stick never expires. This applies to `key = "everybody"`, where an expiry during a quiet
-    /// night would send all clients back to their former server.
+    /// The stick never expires. This applies to `key = "everybody"`, where all clients share one
+    /// stick. If that stick expired during a quiet night, an earlier failover would be undone.
     Endless,
 }
 
 impl ClientIp {
-    /// Returns the lifetime of the sticks with this key address, given their service's
-    /// `expiration`.
+    /// Returns the lifetime of sticks whose keys have this address: endless for
+    /// `key = "everybody"`, and otherwise the given `expiration`.
     pub(crate) fn lifetime(self, expiration: Duration) -> Lifetime {
         if self.has_endless_stick() {
             Lifetime::Endless
@@ -83,8 +84,8 @@ impl ClientIp {
         }
     }
 
-    /// Returns whether sticks with this key address never expire, which is so for
-    /// `key = "everybody"`.
+    /// Returns whether sticks whose keys have this address never expire. This is true only for the
+    /// placeholder address of `key = "everybody"`.
     pub(crate) fn has_endless_stick(self) -> bool {
         self.is_everybody()
     }

@@ -19,7 +19,8 @@ use super::replicated::node::Node;
 use super::store::{KeyHasher, SHARDS, SLOTS_PER_LOCK, Store, StoredEntry, shard_of};
 use super::{ClientIp, Counts, Expirations, Key, KeyRef, Settings, Table};
 
-/// Maximum number of sticks of one client address that are examined to find its latest valid stick.
+/// Maximum number of one client address's sticks that are examined to find its most recent usable
+/// stick.
 const MAX_LATEST: usize = 256;
 
 /// A position in the stick table from which a listing continues. A cursor stays valid because
@@ -98,7 +99,8 @@ impl AddressFilter {
 pub struct PageLimits {
     /// Maximum number of sticks on the page.
     pub limit: usize,
-    /// Maximum total size of the keys' slices on the page. The last stick may exceed this limit.
+    /// Maximum total size of the `slice` fields of the page's keys, in bytes. The last stick may
+    /// exceed this limit.
     pub slice_bytes: usize,
     /// Maximum number of storage slots to scan for the page, whether or not they hold a matching
     /// stick.
@@ -110,13 +112,14 @@ pub struct PageLimits {
 pub(crate) struct EntryView {
     pub key: Key,
     pub group: StickId,
-    /// Time until the stick expires. `None` while the client has open connections; zero if the
-    /// stick has expired but was not removed yet.
+    /// Time until the stick expires; zero if it has expired but was not removed yet. `None` while
+    /// the client has open connections. In a cluster, only connections that were reported to the
+    /// Raft log are considered.
     pub expires_in: Option<Duration>,
-    /// Number of the client's open connections. In a cluster, the number of nodes with such
-    /// connections.
+    /// Number of the client's open connections. In a cluster, the number of nodes that have
+    /// reported open connections of this client to the Raft log.
     pub connections: u32,
-    /// Whether the stick is so new that no connection has reached its group yet.
+    /// Whether the stick's group was chosen so recently that no connection has reached it yet.
     pub provisional: bool,
 }
 
@@ -131,6 +134,7 @@ pub(super) struct Moment {
 /// A stored stick that can be shown in a listing.
 pub(super) trait ListedEntry: StoredEntry {
     /// Returns the time until the stick expires, or `None` while the client has open connections.
+    /// In a cluster, only connections that were reported to the Raft log are considered.
     fn expires_in(&self, at: &Moment) -> Option<Duration>;
     /// Returns the time until the stick would expire if all its connections ended now.
     fn time_left(&self, at: &Moment) -> Duration {
@@ -139,9 +143,10 @@ pub(super) trait ListedEntry: StoredEntry {
     }
 
     /// Returns the number of the client's open connections. In a cluster, returns the number of
-    /// nodes with such connections.
+    /// nodes that have reported open connections of this client to the Raft log.
     fn connections(&self) -> u32;
-    /// Returns whether the stick is so new that no connection has reached its group yet.
+    /// Returns whether the stick's group was chosen so recently that no connection has reached it
+    /// yet.
     fn is_provisional(&self) -> bool;
 
     fn view(&self, at: &Moment) -> EntryView {
@@ -161,12 +166,12 @@ pub(super) trait Shard {
 
     fn store(&self) -> &Store<Self::Entry>;
 
-    /// Returns the storage slots of this address's sticks whose keys have a first-message slice.
-    /// The most recent stick comes first.
+    /// Returns the storage slots of the sticks whose keys have this address and a `slice` (such as
+    /// bytes from a first message). The most recent stick comes first.
     fn of_address(&self, ip_hash: u64, ip: ClientIp) -> impl Iterator<Item = u32>;
 
-    /// Returns the storage slot of the most recent stick from `of_address` that `is_wanted`
-    /// accepts.
+    /// Returns the storage slot of this address's most recent stick that `is_wanted` accepts. Only
+    /// keys with a `slice` are considered, and at most [`MAX_LATEST`] of them.
     fn latest(
         &self,
         ip_hash: u64,
@@ -342,7 +347,8 @@ pub(super) trait Sharded {
         next.filter(|cursor| cursor.shard < end)
     }
 
-    /// Adds all sticks of one client address to `page`. Returns `false` if there are too many.
+    /// Adds all sticks of one client address that `is_wanted` accepts to `page`. Returns `false` if
+    /// the address has too many sticks to list them at once.
     fn list_address(
         &self,
         ip: ClientIp,
@@ -425,6 +431,7 @@ pub enum TableReader {
     /// The stick table of a standalone node.
     Standalone(Arc<Table>),
     /// This node's copy of the cluster's stick table, as far as the node has applied the Raft log.
+    /// Sticks that the node has created while it had no leader are included.
     Replicated(Arc<Node>),
 }
 

@@ -17,7 +17,7 @@ pub mod key; // what identifies a client
 mod lifetime; // how long a stick lives
 pub(crate) mod listing; // reads sticks: by key, by client address, or page by page
 pub(crate) mod route; // the interface between the proxy and a stick table
-mod service_key; // the keys of named services
+mod service_key; // the keys of services that are configured as `[services.NAME]`
 mod store; // stores sticks in shards
 
 mod balance; // chooses the group for a new client

@@ -8,17 +8,18 @@ use serde::{Deserialize, Serialize};
 use crate::stick_table::route::StickTable;
 use crate::util::clock::Millis;
 
-/// How long a result of [`Standing::Valid`] may be cached, provided that the node keeps its lease
-/// and its [`Position`] does not change.
+/// How long a connection may cache the result [`Standing::Valid`]. The cached result is dropped
+/// earlier if the node loses its Raft lease or its [`Position`] in the log changes.
 pub(super) const VALID_FOR: Duration = Duration::from_millis(100);
 
 /// Whether the client of an open connection still belongs to the connection's group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Standing {
-    /// The client still belongs to the connection's group, and no node can move it at the moment.
+    /// The client still belongs to the connection's group. In a cluster, no other node can give the
+    /// client another group at the moment.
     Valid,
-    /// This node cannot tell at the moment, because it has no lease or a cluster decision is
-    /// pending.
+    /// This cluster node cannot tell at the moment, for example because it has no lease from the
+    /// Raft leader, or because a decision about the stick is pending.
     Unknown,
     /// The connection's stick is gone or unusable, so the client may get any group.
     Lost,
@@ -29,8 +30,8 @@ pub enum Standing {
 }
 
 /// A report to the stick table about an established connection whose server has stopped
-/// acknowledging data. During the silence, the table treats the connection as still connecting, so
-/// it does not prevent its client from moving to another group.
+/// acknowledging data. During this silence, the table treats the connection as still connecting.
+/// The connection therefore does not prevent its client from moving to another group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Silence {
     /// The server has just become silent. If the connection ends during the silence, it must report
@@ -47,12 +48,13 @@ pub enum Silence {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Position(pub(super) u64);
 
-/// The disables and drains that the cluster has applied to a connection's group. They are reported
-/// even if this node missed them when they happened.
+/// Whether, and for how long, the cluster had a connection's group Disabled or Draining. This
+/// includes periods that this node missed when they happened.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct GroupPast {
     pub(crate) was_disabled: bool,
-    /// The longest time for which the connection was open during any single drain that has ended.
+    /// The longest overlap between the connection's lifetime and a past period in which its group
+    /// was Draining. The current period is not included.
     pub(crate) drained_for: Option<Duration>,
     /// A lower bound on how long the group's current drain has lasted. `None` if it is not
     /// draining.
@@ -76,8 +78,9 @@ impl Permit {
         now: Millis,
         look_up: impl FnOnce() -> Standing,
     ) -> Standing {
-        // Read `is_ready` before `position`. A lease begins only after all earlier log entries are
-        // applied, so the position read afterwards includes those entries.
+        // Read `is_ready` before `position`. A node gets its Raft lease, and so becomes ready, only
+        // after it has applied all earlier log entries. The position read afterwards therefore
+        // includes those entries.
         let (is_ready, position) = (table.is_ready(), table.position());
         if is_ready && position == self.position && now < self.until {
             return Standing::Valid;

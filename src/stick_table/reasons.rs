@@ -34,9 +34,9 @@ pub(crate) fn why_no_group(
     }
 }
 
-/// Returns the groups of the client's service that a new client cannot get. Each comes with a
-/// reason that follows the group's name in a sentence, such as "is a backup". The groups that match
-/// the client best come first.
+/// Returns the groups of the client's service that this new client cannot get, each with a reason.
+/// The reason is worded to follow the group's name, such as "is a backup". The groups that match
+/// the client best by `clients` come first.
 pub(crate) fn exclusions<'g>(
     groups: &'g Groups,
     port: Port,

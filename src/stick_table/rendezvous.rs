@@ -55,8 +55,8 @@ fn negative_ln(hash: u64) -> f64 {
     let zeros = hash.leading_zeros();
     // Normalise: hash / 2^64 = mantissa / 2^(zeros + 1), with the mantissa in [1, 2].
     let mantissa = (hash << zeros) as f64 / (1u64 << 63) as f64;
-    // Sum the series ln(m) = 2 (s + s^3/3 + s^5/5 + …) for the mantissa m, where s = (m - 1) / (m +
-    // 1) is at most 1/3.
+    // Sum the series `ln(m) = 2 (s + s^3/3 + s^5/5 + …)` for the mantissa `m`. Here
+    // `s = (m - 1) / (m + 1)`, which is at most 1/3.
     let s = (mantissa - 1.0) / (mantissa + 1.0);
     let square = s * s;
     let mut power = s;

@@ -18,8 +18,8 @@ pub struct RouteRequest<'a> {
     pub port: Port,
     /// The groups of the configuration that the connection uses.
     pub groups: &'a Groups,
-    /// The group in which the connection already has a slot. A new client gets this group, if the
-    /// group takes new clients.
+    /// The group in which the connection has already reserved room under `max_connections`. A new
+    /// client gets this group, if the group may take it.
     pub slot_in: Option<GroupId>,
     /// Identifies the waiting connection, in case the table has to deliver its decision later.
     pub ticket: Ticket,
@@ -32,8 +32,9 @@ pub struct RouteRequest<'a> {
 pub enum Client<'a> {
     /// Use the stick with exactly this key.
     Key(KeyRef<'a>),
-    /// Use the most recent stick of this address that has a first-message slice in its key, or else
-    /// the stick of the address alone. This applies on ports where no first message is read.
+    /// Use the most recent stick of this address whose key includes bytes from a first message. If
+    /// there is none, use the stick whose key is only the address. This applies on ports where the
+    /// client's first message is not read.
     LatestOf(ClientIp),
 }
 
@@ -71,28 +72,29 @@ pub(crate) enum Route {
 /// The group and the stick that the table has assigned to a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Assignment {
-    /// The assigned group. It is named by its stick id, because a reload may renumber the group
-    /// during the connect.
+    /// The assigned group. It is a `StickId` instead of a `GroupId`, because a reload may renumber
+    /// the group during the connect.
     pub group: StickId,
     /// A reference to the client's stick.
     pub stick: EntryRef,
-    /// Whether the stick was created for this connection. If so, the connection may move the stick
-    /// to another group.
+    /// Whether the stick's group was chosen for this connection, instead of taken from an existing
+    /// stick. If so, the connection may move the stick to another group.
     pub created: bool,
 }
 
 /// The reason why the stick table gives a connection no group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refusal {
-    /// No group is Up with a target for the port.
+    /// No group can take the client, for example because no group that is Up serves the port.
     NoGroup,
-    /// The client's group has no target for the port.
+    /// The client's group has no server for this port.
     NoTarget,
     /// The stick table is full, so the new client cannot get a stick.
     TableFull,
-    /// No leader has answered for `no_quorum_after`, and `no_quorum` is `refuse`.
+    /// This node has had no contact with a Raft leader for `no_quorum_after`, and the setting
+    /// `no_quorum` is `refuse`.
     NoQuorum,
-    /// The cluster has rejected this node.
+    /// The other nodes do not accept this node as a cluster member, so it refuses all clients.
     Rejected,
     /// The connect to the server failed, and the client cannot get another group.
     ConnectFailed,
@@ -138,7 +140,8 @@ impl UsedEntry {
     }
 }
 
-/// The error that a client's stick changed during the connect. The connection must be routed again.
+/// An error: the client's stick changed, or its group became unusable, during the connect. The
+/// connection must be routed again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stale;
 
@@ -147,32 +150,33 @@ pub(crate) trait StickTable: Send + Sync {
     /// Returns the group for a new connection, and creates a stick if the client has none.
     fn route(&self, request: &RouteRequest<'_>) -> Route;
 
-    /// Returns whether [`Client::LatestOf`] would find a stick for this address.
+    /// Returns whether this address has a stick that [`Client::LatestOf`] can find. The stick may
+    /// have expired.
     fn knows_address(&self, _ip: ClientIp) -> bool {
         false
     }
 
-    /// Returns whether the stick is still current and its group usable, so that `established` would
-    /// succeed now. Changes nothing.
+    /// Returns whether `entry` is not stale and the stick's group is still usable, so that
+    /// `established` would succeed now. Changes nothing.
     fn still_holds(&self, entry: EntryRef, groups: &Groups, now: Millis) -> bool;
 
-    /// Renews the stick of a UDP session whose server has not answered yet. A provisional stick
-    /// (one that no connection has confirmed) stays provisional. Returns whether the stick is still
-    /// usable, like [`StickTable::still_holds`].
+    /// Renews the stick of a UDP session whose server has not answered yet. A new stick is still
+    /// removed if the session fails. Returns whether the stick is still usable, like
+    /// [`StickTable::still_holds`].
     ///
-    /// A table that cannot renew the stick at once returns `false` before the stick expires. It
-    /// then renews the stick when the session is routed again.
+    /// A cluster node cannot renew a replicated stick at once. It returns `false` before the stick
+    /// expires, and renews the stick when the session is routed again.
     fn prolong(&self, entry: EntryRef, groups: &Groups, now: Millis) -> bool {
         self.still_holds(entry, groups, now)
     }
 
     /// Works like [`StickTable::prolong`], for a UDP session whose server accepts datagrams but has
-    /// not answered. It also confirms a new stick, which then lives for `expiration` after the
-    /// session ends.
+    /// not answered. Unlike `prolong`, it makes a new stick outlast the session: the stick lives
+    /// for `expiration` after the session ends.
     ///
     /// The table still treats the session as connecting, and does not raise the client's eviction
-    /// rank. A full table keeps the stick while the session lasts. Afterwards, such unanswered
-    /// clients are evicted first.
+    /// rank. A full table keeps the stick while the session lasts. Afterwards, it evicts such
+    /// sticks before all others.
     fn note_unanswered(&self, entry: EntryRef, groups: &Groups, now: Millis) -> bool {
         self.prolong(entry, groups, now)
     }
@@ -193,9 +197,10 @@ pub(crate) trait StickTable: Send + Sync {
     /// `tried` lists every group that this connection failed to reach, including the assigned
     /// group.
     ///
-    /// A new client gets another group. A known client gets another group only if it has no open
-    /// connection and failing health checks are the only reason why its group is out. Any other
-    /// client keeps its group, and the result is [`Route::Refuse`].
+    /// The client gets another group if this connection created its stick and is the stick's only
+    /// user. It also gets another group if it has no open connection, and failing health checks are
+    /// the only reason why its group is not Up. Otherwise, or if no group is left, the result is
+    /// [`Route::Refuse`].
     fn connect_failed(
         &self,
         request: &RouteRequest<'_>,
@@ -207,8 +212,8 @@ pub(crate) trait StickTable: Send + Sync {
     /// Either the group stays full while another has room, or it cannot be reached from the
     /// client's address (`transparent`).
     ///
-    /// Works like [`StickTable::connect_failed`], except that a known client always keeps its
-    /// group.
+    /// Works like [`StickTable::connect_failed`], except that a client that already had a stick
+    /// always keeps its group.
     fn cannot_serve(
         &self,
         request: &RouteRequest<'_>,
@@ -244,8 +249,9 @@ pub(crate) trait StickTable: Send + Sync {
     /// reference to that stick. Set `is_open` if the connection is already established.
     fn adopt(&self, used: &UsedEntry, is_open: bool, now: Millis) -> EntryRef;
 
-    /// Returns whether the table is ready to check the sticks of adopted connections. A cluster
-    /// node is not ready while it starts or waits for a lease.
+    /// Returns whether the table can check the sticks of open connections, such as those taken over
+    /// from another process. A cluster node cannot while it starts or waits for a lease from the
+    /// Raft leader, unless it is serving without a leader.
     fn is_ready(&self) -> bool {
         true
     }
@@ -265,8 +271,8 @@ pub(crate) trait StickTable: Send + Sync {
         Position::default()
     }
 
-    /// Returns the disables and drains that the cluster has applied to `group` since the log
-    /// position `after`. `age` is how long the calling connection has been open.
+    /// Returns whether, and for how long, the cluster had `group` Disabled or Draining since the
+    /// log position `after`. `age` is how long the calling connection has been open.
     fn past_of(&self, _group: StickId, _after: Position, _age: Duration) -> GroupPast {
         GroupPast::default()
     }

@@ -1,11 +1,12 @@
-//! Encodes the keys of named services. These keys are stored on disk, so the encoding must never
-//! change.
+//! Encodes the keys of named services (`[services.NAME]`). These keys are stored on disk, so the
+//! encoding must never change.
 //!
-//! To the tables, every key is an address plus a slice of bytes. The key of a named service has a
-//! synthetic address in 101::/16, which the IETF has reserved and which is never routed. That
-//! address contains the service's id and a hash of the client's address, or of its message if the
-//! key has no address. The sticks of one client in one service thus share an address that no other
-//! stick has. The slice contains the service's name, the real address and the message.
+//! To the stick tables, every key is an address plus a slice of bytes. The key of a named service
+//! has a synthetic address in 101::/16, a range that the IETF has reserved and that is never
+//! routed. That address contains the service's id and a hash of the client's address. If the key
+//! does not use the client's address, the bytes from the client's first message are hashed instead.
+//! The sticks of one client in one service thus share an address that no other stick has. The slice
+//! contains the service's name, the real address and the bytes from the first message.
 
 use super::key::{ClientIp, Key, KeyRef};
 use super::rendezvous::key_hash;
@@ -14,15 +15,17 @@ use crate::util::bytes::Reader;
 
 const BLOCK: u128 = 0x101;
 
-/// A flag in the byte after the service's name in a key's slice: an IPv4 address follows.
+/// A flag in the encoded key of a named service: the client's IPv4 address follows. The flags byte
+/// comes after the service's name.
 const IPV4: u8 = 1;
 const IPV6: u8 = 2;
 const MESSAGE: u8 = 4;
 
-/// Maximum number of message bytes in the key of a named service. Further bytes are dropped.
+/// Maximum number of bytes from a client's first message in the key of a named service. Further
+/// bytes are dropped.
 const MAX_MESSAGE_BYTES: usize = MAX_SLICE_END - MAX_SERVICE_NAME - 2 - size_of::<ClientIp>();
 
-/// The components of a key. A key with neither address nor message treats all clients as one
+/// The components of a key. A key with neither `address` nor `message` treats all clients as one
 /// (`key = "everybody"`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct KeyParts<'k> {
@@ -34,8 +37,9 @@ pub(crate) struct KeyParts<'k> {
 }
 
 impl ClientIp {
-    /// Returns the address under which the tables store this client in `service`. For a named
-    /// service, this is a synthetic address.
+    /// Returns the address under which the stick tables store this client of `service`. For the
+    /// top-level service, this is the address itself. For any other service, it is a reserved IPv6
+    /// address that encodes the service's id and a hash of the client's address.
     pub(crate) fn in_service(self, service: ServiceId) -> ClientIp {
         if service == ServiceId::UNNAMED {
             return self;
@@ -49,8 +53,8 @@ impl ClientIp {
         ClientIp::from_octets(bits.to_be_bytes())
     }
 
-    /// Returns the service that is encoded in this key address. A real IP address belongs to the
-    /// top-level service.
+    /// Returns the service of a key with this address. Keys of named services have a reserved IPv6
+    /// address that encodes the service's id. Any other address belongs to the top-level service.
     pub(crate) fn service(self) -> ServiceId {
         let bits = u128::from_be_bytes(self.octets());
         if bits >> 112 == BLOCK {
@@ -60,7 +64,8 @@ impl ClientIp {
         }
     }
 
-    /// Returns whether this is the synthetic key address of `key = "everybody"`.
+    /// Returns whether this is the placeholder address of `key = "everybody"`, under which all
+    /// clients of a service share one stick.
     pub(crate) fn is_everybody(self) -> bool {
         match self.service() {
             ServiceId::UNNAMED => {

@@ -10,10 +10,11 @@ use std::collections::BTreeMap;
 use crate::config::{ServiceId, StickTableFull};
 use crate::groups::Groups;
 
-/// The sticks of unanswered UDP clients may exceed the table's limit by `limit / EXCESS_PART`.
+/// Divisor for the extra room, `limit / EXCESS_PART`, that a full table grants to UDP clients that
+/// no server has answered. The service with the most sticks gets no extra room.
 ///
 /// Such clients may have forged addresses, so they never evict a client that a server has answered.
-/// The excess lets one-way senders keep their sticks when another service has filled the table.
+/// The extra room lets one-way senders keep their sticks when another service has filled the table.
 const EXCESS_PART: u64 = 8;
 
 /// The number of sticks of one service, split by whether a server has answered the client.
@@ -24,8 +25,9 @@ pub(super) struct Share {
     pub unanswered: u64,
 }
 
-/// Returns the services from which a full table may evict an answered client, to make room for a
-/// new client of `service`. The service to try first comes first.
+/// Returns the services that may lose a stick when a full table needs room for a new client of
+/// `service`, in the order in which to try them. Sticks of UDP clients that no server has answered
+/// are not counted here.
 pub(super) fn services_to_evict_from(
     service: ServiceId,
     mut shares: Vec<Share>,
@@ -44,7 +46,8 @@ pub(super) fn services_to_evict_from(
 }
 
 /// Returns whether a full table would evict a stick of another service for a new client of
-/// `service`, given `stick_table_full = "refuse"`.
+/// `service`. It does so even with `stick_table_full = "refuse"` if the other service has at least
+/// two sticks more.
 pub(crate) fn can_displace(groups: &Groups, service: ServiceId) -> bool {
     let mut sticks = BTreeMap::<ServiceId, u64>::new();
     for group in groups.iter() {
@@ -58,14 +61,15 @@ pub(crate) fn can_displace(groups: &Groups, service: ServiceId) -> bool {
     !services_to_evict_from(service, shares.collect(), StickTableFull::Refuse).is_empty()
 }
 
-/// Returns the services in descending order of their number of answered clients.
+/// Returns the services in descending order of their number of sticks. Sticks of UDP clients that
+/// no server has answered are not counted.
 pub(super) fn largest_first(mut shares: Vec<Share>) -> Vec<ServiceId> {
     shares.sort_by_key(|it| (Reverse(it.answered), it.service));
     shares.iter().map(|it| it.service).collect()
 }
 
-/// Returns which services must drop sticks of unanswered UDP clients, and how many each, if the
-/// table exceeds its `limit` by `beyond` sticks.
+/// Returns which services must drop sticks, and how many each, when the table exceeds its `limit`
+/// by `beyond` sticks. This covers only the sticks of UDP clients that no server has answered.
 pub(super) fn unanswered_surplus(
     shares: &[Share],
     beyond: u64,

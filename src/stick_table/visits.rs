@@ -7,16 +7,15 @@ use serde::{Deserialize, Serialize};
 
 use crate::net::address::Port;
 
-/// Minimum pause after its last activity for a client to be ranked as a returning client. This
-/// excludes scanners, whose connections come in a burst.
+/// Minimum time between a client's last activity and its next connection for the client to be
+/// ranked as `Regular`. This excludes scanners, whose connections come in a burst.
 const RETURN_PAUSE: Duration = Duration::from_secs(1);
 
 /// A client's rank for eviction from a full stick table; the lowest rank is evicted first.
 ///
-/// Only [`Visits::Unanswered`] clients can have forged addresses, so they never evict other
-/// clients. Each higher rank takes a scanner more effort, so a scan does not evict regular clients.
-///
-/// An *exchange* is a finished connection or UDP session that carried data in both directions.
+/// Only [`Visits::Unanswered`] clients can have forged addresses, so they never evict a client of a
+/// higher rank. Each higher rank takes a scanner more effort to reach, so a scan does not evict
+/// regular clients.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
@@ -41,7 +40,7 @@ pub(crate) enum Visits {
 }
 
 impl Visits {
-    /// All ranks, starting with the rank that is evicted first.
+    /// All eviction ranks, starting with the rank that a full table evicts first.
     pub const ALL: [Visits; 6] = [
         Visits::Unanswered,
         Visits::Connected,
@@ -50,8 +49,8 @@ impl Visits {
         Visits::Twice,
         Visits::Regular,
     ];
-    /// All ranks except `Unanswered`, starting with the rank that is evicted first. The setting
-    /// `stick_table_full` applies to clients of these ranks.
+    /// All eviction ranks except `Unanswered`, starting with the rank that a full table evicts
+    /// first. The setting `stick_table_full` applies to clients of these ranks.
     pub const ANSWERED: [Visits; 5] = [
         Visits::Connected,
         Visits::Reconnected,
@@ -60,7 +59,7 @@ impl Visits {
         Visits::Regular,
     ];
 
-    /// Returns the initial rank of a new client that arrives on `port`.
+    /// Returns the initial eviction rank of a new client that arrives on `port`.
     pub fn first_at(port: Port) -> Visits {
         if port.is_udp() {
             Visits::Unanswered
@@ -73,12 +72,13 @@ impl Visits {
         self != Visits::Unanswered
     }
 
-    /// Returns the client's rank after one of its connections has been established.
+    /// Returns the client's eviction rank after one of its connections has been established.
     pub fn answered(self) -> Visits {
         self.max(Visits::Connected)
     }
 
-    /// Returns the client's rank after it has finished a connection with data in both directions.
+    /// Returns the client's eviction rank after it has finished a connection with data in both
+    /// directions.
     pub fn exchanged(self) -> Visits {
         match self {
             Visits::Unanswered | Visits::Connected | Visits::Reconnected => Visits::Once,
@@ -87,8 +87,9 @@ impl Visits {
         }
     }
 
-    /// Returns the client's rank after it connects again, `pause` after its last activity. An
-    /// `Unanswered` client keeps its rank, because its address may still be forged.
+    /// Returns the client's eviction rank after it connects again. `pause` is the time since its
+    /// last activity. An `Unanswered` client keeps its rank, because its address may still be
+    /// forged.
     pub fn connected_again(self, pause: Duration) -> Visits {
         match self {
             Visits::Connected => Visits::Reconnected,
@@ -97,11 +98,13 @@ impl Visits {
         }
     }
 
-    /// Returns the client's rank after its UDP session has delivered datagrams without getting an
-    /// answer. Set `is_provisional` if no connection has confirmed the client's stick yet.
+    /// Returns the client's eviction rank after its UDP session has delivered datagrams without
+    /// getting an answer. Set `is_provisional` if no connection has reached the stick's group
+    /// before.
     pub fn delivered(self, is_provisional: bool) -> Visits {
         if is_provisional && matches!(self, Visits::Connected | Visits::Once) {
-            // Demote the new client. Older versions give a new client the rank `Once`.
+            // Demote the new client. Its rank may be `Once` instead of `Connected` if an older
+            // version of tcpffee created the stick.
             Visits::Unanswered
         } else {
             self

@@ -1,5 +1,5 @@
-//! CRC-32C (Castagnoli; RFC 4960, appendix B), reflected. Headers are short, so a table of 256 entries
-//! is fast enough.
+//! The CRC-32C checksum (Castagnoli; RFC 4960, appendix B) of PROXY headers. Headers are short, so
+//! a look-up table of 256 entries is fast enough.
 
 const POLYNOMIAL: u32 = 0x82F6_3B78;
 

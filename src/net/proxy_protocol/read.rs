@@ -104,8 +104,8 @@ fn read_words(words: &[u8]) -> Option<Option<Addresses>> {
         return None;
     }
     // Accept either IP family for each address, regardless of `TCP4` or `TCP6`. nginx sends `TCP6`
-    // with an IPv4 destination if an IPv6 client reached nginx over IPv4, through another load
-    // balancer.
+    // with an IPv4 destination if the client uses IPv6 but a load balancer in front of nginx
+    // forwards over IPv4.
     let mut address = || words.next()?.parse::<IpAddr>().ok();
     let (source, destination) = (address()?, address()?);
     let source = SocketAddr::new(source, port(words.next()?)?);

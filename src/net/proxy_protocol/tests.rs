@@ -72,7 +72,8 @@ fn the_lines_in_the_specification_are_read() {
     }
 }
 
-/// nginx sends `TCP6` with one address of each family for an IPv6 client that reached it over IPv4.
+/// nginx sends `TCP6` with an IPv6 source and an IPv4 destination if the client uses IPv6 but a
+/// load balancer in front of nginx forwards over IPv4.
 #[test]
 fn two_families_are_accepted_and_sent_on_as_one() {
     let (four, six, mapped) = ("192.0.2.1", "2001:db8::1", "::ffff:192.0.2.1");

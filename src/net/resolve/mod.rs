@@ -79,8 +79,8 @@ pub struct ResolverSettings {
     pub resolved: Duration,
     /// Interval between look-ups of a name that has not been resolved yet.
     pub unresolved: Duration,
-    /// Interval between look-ups of a name whose addresses may be outdated, because a server or the
-    /// last look-up has failed.
+    /// Shortened interval between look-ups of a name whose addresses may be outdated. It applies
+    /// after a server with this name has failed, and after a first failed look-up.
     pub suspect: Duration,
     /// Minimum interval between warnings that the same name cannot be resolved.
     pub warning: Duration,
@@ -178,8 +178,8 @@ impl Resolver {
         }
     }
 
-    /// Returns the shared entry for a host name. A new name is added, and its first look-up begins
-    /// at once.
+    /// Returns the shared entry for a host name. A new name is added, and is due for its first
+    /// look-up at once.
     ///
     /// # Errors
     /// When no thread could be started.
@@ -227,8 +227,8 @@ impl Resolver {
     pub(crate) fn set_uses(&self, uses: BTreeMap<String, Use>) {
         let mut table = self.shared.table();
         for (host, entry) in &mut table.entries {
-            // Leave names that are not in `uses` unchanged. They are about to be removed, unless
-            // the reload fails.
+            // Leave names that are not in `uses` unchanged. The reloaded configuration lacks them,
+            // but they are still needed if the reload fails.
             if let Some(&used) = uses.get(host)
                 && std::mem::replace(&mut entry.used, used) != used
             {
@@ -242,8 +242,9 @@ impl Resolver {
         self.shared.changed.notify_all();
     }
 
-    /// Records that the previous process had found `ip` for `host`, which has not been added yet. A
-    /// DNS answer that lists only some of the name's addresses then does not remove `ip`.
+    /// Records that the previous process had found `ip` for `host`. Call this before adding the
+    /// host name. The name then keeps `ip` even if the first DNS answer lists only some of its
+    /// addresses.
     pub(crate) fn expect(&self, host: String, ip: IpAddr) {
         self.shared
             .table()
@@ -320,8 +321,8 @@ impl Resolver {
         hosts
     }
 
-    /// Stops looking up the host names that are not in `used`. Older configurations that still
-    /// refer to such a name keep its last addresses.
+    /// Stops looking up the host names that are not in `used`. A `ResolvedName` that is still held
+    /// elsewhere keeps its last addresses.
     pub fn retain(&self, used: &BTreeSet<String>) {
         let mut table = self.shared.table();
         table.entries.retain(|host, _| used.contains(host));
@@ -359,7 +360,7 @@ struct Table {
     entries: HashMap<String, Entry>,
     uses: BTreeMap<String, Use>,
     expected: HashMap<String, Vec<IpAddr>>,
-    /// Number of threads that are currently looking up a name, for each purpose of names.
+    /// Number of threads that are currently looking up a host name, by the name's [`Use`].
     busy_threads: HashMap<Use, usize>,
     free_threads: usize,
     ended: bool,
@@ -378,7 +379,9 @@ struct Entry {
     used: Use,
     /// The addresses collected from partial DNS answers. Only used for [`Use::Changing`].
     pool: Pool,
-    /// The value that `Resolver::listing` returns for this name. Only used for [`Use::Changing`].
+    /// The name's current addresses for `Resolver::listing`. Empty if DNS reports that there are
+    /// none; `None` before the first answer and while look-ups fail repeatedly. Only used for
+    /// [`Use::Changing`].
     listing: Option<Vec<IpAddr>>,
     has_too_many: bool,
     /// Whether the latest look-up of this name failed.

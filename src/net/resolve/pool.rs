@@ -1,8 +1,8 @@
 //! Collects all addresses of a host name whose DNS answers may list only some of them. Consul lists
 //! three at random, Route 53 eight.
 //!
-//! If an answer lacks a known address, the query is repeated; these queries form one *round*. The
-//! address is dropped once so many answers have lacked it that chance cannot explain it. If the
+//! If an answer lacks a known address, the query is repeated several times within the same refresh.
+//! The address is dropped once so many answers have lacked it that chance cannot explain it. If the
 //! name always lists all its addresses, this takes a fraction of a second.
 //!
 //! A DNS cache repeats one answer, so repeated queries prove nothing. A cache is detected when
@@ -14,19 +14,23 @@ use std::io;
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
-/// An address is dropped from a pool once it was expected in this many DNS answers but appeared in
-/// none. That happens by chance in 2 of 10^9 cases.
+/// Threshold for dropping an address that is missing from a host name's partial DNS answers. The
+/// address is dropped once it should, on average, have appeared this many times. An address that
+/// still exists is missed that often in only 2 of 10^9 cases.
 const ENOUGH_MISSES: f64 = 20.0;
-/// Maximum number of DNS queries in one refresh of a pool. A large pool therefore needs several
-/// refreshes to drop an address.
+/// Maximum number of DNS queries in one periodic refresh of a host name's addresses. If a name has
+/// many addresses and each answer lists only a few, dropping an address takes several refreshes.
 const MAX_QUERIES: usize = 64;
-/// Time after which one refresh of a pool starts no further DNS query.
+/// Time limit for the repeated DNS queries in one periodic refresh of a host name's addresses. A
+/// query that has already started may run longer.
 const MAX_TIME: Duration = Duration::from_secs(2);
-/// If a DNS answer stays the same for this many refreshes, it is assumed to list all addresses.
+/// Number of periodic refreshes after which an unchanged DNS answer is assumed to list all of the
+/// name's addresses, instead of being a cached partial answer.
 const CACHE_ROUNDS: u32 = 15;
 
-/// The first DNS answer of each recent refresh, used to detect a cache of partial answers. The
-/// history starts anew when the number of addresses per answer changes.
+/// The recent DNS answers for a host name, one from each periodic refresh. They reveal a DNS cache
+/// that serves partial answers. The history starts anew when the number of addresses per answer
+/// changes.
 #[derive(Clone, Debug, Default)]
 struct History {
     last: BTreeSet<IpAddr>,
@@ -36,9 +40,8 @@ struct History {
 }
 
 impl History {
-    /// Records the first DNS answer of a refresh. Returns whether answers rotate through a larger
-    /// set of addresses. A name that switches to entirely different addresses and back is not
-    /// rotating.
+    /// Adds a DNS answer to the history. Returns whether the answers rotate through a larger set of
+    /// addresses. A name that switches to entirely different addresses and back is not rotating.
     fn add(&mut self, answer: &BTreeSet<IpAddr>) -> bool {
         self.repeats = if *answer == self.last {
             self.repeats + 1
@@ -63,13 +66,13 @@ impl History {
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Pool {
-    /// For each known address, how many DNS answers were expected to list it since it last
-    /// appeared.
+    /// For each known address, how often it should on average have appeared in the DNS answers
+    /// since it last did. The address is dropped at `ENOUGH_MISSES`.
     misses: BTreeMap<IpAddr, f64>,
     /// Whether recent DNS answers differed from each other, so that one answer may be incomplete.
     varies: bool,
-    /// Whether DNS answers ever changed so often within one refresh that they cannot come from a
-    /// cache.
+    /// Whether the answers to repeated DNS queries ever changed so quickly that they cannot come
+    /// from a cache.
     is_uncached: bool,
     history: History,
 }
@@ -140,8 +143,8 @@ impl Pool {
         Ok(listed)
     }
 
-    /// Drops the addresses that are not in `used`, which the limit on addresses per name has cut
-    /// off.
+    /// Drops the addresses that are not in `used`. The caller passes the addresses that remain
+    /// after applying the limit on addresses per name.
     pub fn keep_only(&mut self, used: &[IpAddr]) {
         let used = BTreeSet::from_iter(used);
         self.misses.retain(|ip, _| used.contains(ip));

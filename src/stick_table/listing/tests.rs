@@ -142,11 +142,13 @@ fn the_last_entry_of_each_group_is_found_or_nothing_is_reported() {
     assert!(table.last_remaining(&ids, 500, second(4)).is_empty());
 }
 
-/// Asserts the limits on scanned slots and returned sticks. Durations depend on the machine, so
-/// they are only printed. The targets are 10 ms for a page and 1 ms for one lock of a shard.
+/// Asserts the limits on scanned storage slots and returned sticks. Durations depend on the
+/// machine, so they are only printed. The goals are 10 ms for a page and 1 ms for one lock of a
+/// shard.
 #[test]
 fn a_page_of_a_table_of_a_million_entries_looks_at_a_bounded_part_of_it() {
-    const SLICES: u32 = SLOTS_PER_LOCK as u32 - 1; // the most that is listed without a shard scan
+    // The most sticks of one address that are listed without scanning the shard.
+    const SLICES: u32 = SLOTS_PER_LOCK as u32 - 1;
     const BUSY: u32 = 2_000_000;
     let cluster = Cluster::new();
     let table = cluster.table(settings());
@@ -217,8 +219,8 @@ fn a_page_of_a_table_of_a_million_entries_looks_at_a_bounded_part_of_it() {
     measured("all slices of an address, one hold", all, all, &|| {
         of(BUSY, wide)
     });
-    // Up to 2,000 sticks are examined: 1,000 by the direct look-up, which overflows the page and is
-    // discarded, and 1,000 by the scan of the shard.
+    // Up to 2,000 sticks are examined. The direct look-up reads 1,000 and gives up, because the
+    // address's sticks do not fit on one page. The scan of the shard then reads another 1,000.
     measured("a page of its slices", 1_000, 2_000, &|| of(BUSY, search));
 }
 

@@ -13,11 +13,12 @@ use crate::util::clock::Millis;
 pub(in crate::stick_table) enum EntryState {
     /// The storage slot holds no stick.
     Free,
-    /// The stick is new. The connection that created it is still connecting, and may move it to
-    /// another group.
+    /// The stick's group has just been chosen. The connection that chose it is still connecting,
+    /// and may move the stick to another group.
     Provisional,
-    /// The stick is new and no connect has succeeded yet. A second connection uses it too, so it
-    /// can no longer be moved to another group.
+    /// The stick's group has just been chosen, and no connect has succeeded yet. A second
+    /// connection uses the stick too, so one failed connect is no longer enough to move it to
+    /// another group.
     Pinned,
     /// A connection, or a UDP session's datagrams, have reached the stick's group. The stick is on
     /// an idle list while [`Entry::is_idle`] is true.
@@ -49,8 +50,8 @@ pub(in crate::stick_table) struct Entry {
     /// The storage slot of the next stick on the idle list. In a free slot, the next free slot.
     pub next: u32,
     pub state: EntryState,
-    /// Whether the stick, with its current group and rank, is already in the save files or queued
-    /// for the journal.
+    /// Whether the stick, with its current group and eviction rank, is already in the save files or
+    /// queued for the journal.
     pub stored: bool,
     /// Whether this slot's number is in the journal queue. The flag survives reuse of the slot,
     /// because the journal writes whichever stick the slot holds by then.
@@ -60,13 +61,16 @@ pub(in crate::stick_table) struct Entry {
 
 const _: () = assert!(size_of::<Entry>() == 64);
 
-/// The first-message part of a stick's key, with links to other sticks of the same client address.
+/// The `slice` of a stick's key (such as bytes from the client's first message), with links to
+/// other sticks of the same client address.
 #[derive(Debug)]
 pub(in crate::stick_table) struct SliceKey {
     pub bytes: Box<[u8]>,
-    /// The storage slot of the next more recently routed stick of this address, or `NO_SLOT`.
+    /// The storage slot of the newer neighbour in this client address's list of sticks, or
+    /// `NO_SLOT`. The list is ordered by when each stick last routed a connection.
     pub newer: u32,
-    /// The storage slot of the next less recently routed stick of this address, or `NO_SLOT`.
+    /// The storage slot of the older neighbour in this client address's list of sticks, or
+    /// `NO_SLOT`. The list is ordered by when each stick last routed a connection.
     pub older: u32,
 }
 
@@ -152,8 +156,9 @@ impl Entry {
 
     /// Returns whether the stick belongs on an idle list, from which sticks expire and are evicted.
     ///
-    /// Sticks that never expire are excluded. So are sticks of unanswered UDP clients that still
-    /// have a session: in a flood, each eviction would have to skip thousands of them.
+    /// Sticks that never expire are excluded. So is the stick of a UDP client that still has a
+    /// session but no answer from its server. In a flood, each eviction would otherwise have to
+    /// skip thousands of such sticks.
     pub fn is_idle(&self) -> bool {
         let has_sessions = !self.visits.is_answered() && self.connecting > 0;
         self.state == EntryState::Active

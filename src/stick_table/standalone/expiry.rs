@@ -1,9 +1,10 @@
 //! Removes expired sticks, and evicts idle sticks from a full table.
 //!
-//! `stick_table_full` applies only when the clients that a server has answered fill the table by
-//! themselves. Unanswered UDP clients use the remaining room. Their sticks may exceed the limit
-//! while sessions use them; the proxy limits the number of such sessions. The module `shares`
-//! decides which service loses a stick.
+//! UDP clients that no server has answered are called *unanswered*, and all other clients
+//! *answered*. `stick_table_full` applies only when answered clients alone fill the table.
+//! Unanswered clients use the remaining room. Their sticks may exceed the limit while sessions use
+//! them; the proxy limits the number of such sessions. The module `shares` decides which service
+//! loses a stick.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -22,8 +23,8 @@ use super::shard::{Expired, Shard};
 use super::{Settings, Table};
 
 impl Table {
-    /// Removes expired sticks, and idle sticks of unanswered UDP clients that exceed the table's
-    /// limit. Returns the number of removed sticks.
+    /// Removes expired sticks. If the table exceeds its limit, also evicts idle sticks of UDP
+    /// clients that no server has answered. Returns the number of removed sticks.
     pub fn sweep(&self, now: Millis) -> u64 {
         let before = self.entries();
         for shard in 0..SHARDS {
@@ -33,8 +34,9 @@ impl Table {
         before.saturating_sub(self.entries())
     }
 
-    /// Evicts up to [`SLOTS_PER_LOCK`] idle sticks of unanswered UDP clients while the table
-    /// exceeds its limit. Returns whether there may be more to evict.
+    /// Evicts up to [`SLOTS_PER_LOCK`] idle sticks while the table exceeds its limit. Only sticks
+    /// of UDP clients that no server has answered are evicted. Returns whether there may be more to
+    /// evict.
     pub(super) fn trim_some(&self, now: Millis) -> bool {
         let settings = self.settings();
         (0..SLOTS_PER_LOCK).all(|_| self.trim_one(now, &settings))
@@ -92,8 +94,9 @@ impl Table {
     /// Reserves room for one new stick in a full table, and removes another stick if possible.
     /// Returns `false` if the new client must be refused.
     ///
-    /// Expired sticks are removed first, then sticks of unanswered UDP clients. Sticks with
-    /// connections are never removed.
+    /// Expired sticks are removed first, then sticks of UDP clients that no server has answered.
+    /// Other sticks are evicted only if they alone fill the table, and never for a new UDP client.
+    /// Sticks with connections are never removed.
     pub(super) fn make_room(
         &self,
         service: ServiceId,
@@ -125,8 +128,9 @@ impl Table {
         true
     }
 
-    /// Evicts one answered client if such clients now exceed `max_entries`. Called after a UDP
-    /// client of `service` has received its first answer.
+    /// Tries to evict one stick if the counter `answered` now exceeds `max_entries`. Called when a
+    /// server has answered a UDP client of `service` for the first time, which adds the client's
+    /// stick to that counter.
     pub(super) fn make_room_for_answered(
         &self,
         service: ServiceId,
@@ -145,12 +149,12 @@ impl Table {
         }
     }
 
-    /// Removes one stick of an answered client, to make room for a new client of `service`. Returns
-    /// whether a stick was removed. The `answered` count is not decremented, because the caller
-    /// takes the freed place.
+    /// Removes one stick to make room for a new client of `service`. Sticks of UDP clients that no
+    /// server has answered are not considered. Returns whether a stick was removed. The counter
+    /// `answered` is not decremented, because the caller takes the freed place.
     ///
-    /// Expired sticks are removed first. Otherwise `services_to_evict_from` chooses a service, which loses
-    /// its least recently active stick of the lowest [`Visits`] rank.
+    /// An expired stick is preferred. Otherwise `services_to_evict_from` chooses a service, which
+    /// loses its least recently active stick of the lowest [`Visits`] rank.
     fn evict_answered(
         &self,
         service: ServiceId,
@@ -193,9 +197,10 @@ impl Table {
     /// connections. If `expiration` is given, removes the stick only if it has expired. Returns
     /// whether a stick was removed.
     ///
-    /// Each shard's oldest idle time can be read without a lock, but that stick may be in use by a
-    /// connect. So shards are tried from oldest to newest, until one has a removable stick that is
-    /// older than anything in the remaining shards.
+    /// The activity time of each shard's oldest idle stick can be read without a lock. That stick
+    /// cannot be removed if a connect is in progress on it, which only shows under the lock. So the
+    /// shards are locked in turn, oldest first, until no remaining shard can have an older
+    /// removable stick.
     fn take_oldest(
         &self,
         (service, visits): (ServiceId, Visits),

@@ -12,8 +12,8 @@ use crate::stick_table::store::{SLOTS_PER_LOCK, StoredEntry, shard_of};
 use crate::stick_table::{Client, ClientIp, Cursor, EntryRef, Key, KeyRef, Visits};
 use crate::util::clock::Millis;
 
-/// A snapshot of a stick in the fallback table: its group, and when and how much the client used
-/// it.
+/// A snapshot of a stick in the table that a cluster node uses while it has no leader. It has the
+/// stick's group, and when and how much the client used the stick.
 #[derive(Clone, Debug)]
 pub(crate) struct Use {
     pub key: Key,
@@ -51,8 +51,8 @@ impl Table {
         self
     }
 
-    /// Sets whether balancing by hash uses the groups' configured numbers instead of their stick
-    /// ids.
+    /// Sets whether balancing by hash uses each group's configured number instead of its `StickId`,
+    /// as nodes of an earlier version do.
     pub(in crate::stick_table) fn hash_numbers(&self, hashes_numbers: bool) {
         let setting = &self.balancer.hashes_numbers;
         setting.store(hashes_numbers, std::sync::atomic::Ordering::Relaxed);
@@ -74,7 +74,8 @@ impl Table {
         }
     }
 
-    /// Returns whether this client address has a stick whose key includes a first-message slice.
+    /// Returns whether this client address has a stick whose key includes a `slice` (such as bytes
+    /// from a first message).
     pub(in crate::stick_table) fn has_slices(&self, ip: ClientIp) -> bool {
         let key = self.key_of(Client::LatestOf(ip));
         key.is_some_and(|key| key.slice.is_some())
@@ -93,7 +94,8 @@ impl Table {
         Some(shard.store[slot].key().to_key())
     }
 
-    /// Returns a reference that matches no stick, but has the number of the client's shard.
+    /// Returns a stale reference that still has the number of the client's shard. With it,
+    /// `connect_failed` can look up the client's current stick in that shard.
     pub(in crate::stick_table) fn stale_entry_of(&self, client: Client<'_>) -> EntryRef {
         let shard = shard_of(self.hasher.ip(client.new_key().ip)) as u32;
         EntryRef {

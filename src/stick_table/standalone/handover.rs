@@ -5,8 +5,9 @@
 //! copied again during the pause.
 //!
 //! A record consists of a key and a byte of flags. If [`ACTIVE`] is set, the group and the time of
-//! the last activity follow. Sticks that no connection has confirmed yet are not copied;
-//! [`Table::adopt_entry`] recreates them from their connections.
+//! the last activity follow. Otherwise the record means that the key has no active stick. New
+//! sticks whose first connection is still connecting are not copied; [`Table::adopt_entry`]
+//! recreates them from their connections.
 
 use std::collections::HashSet;
 use std::io;
@@ -27,15 +28,15 @@ use crate::util::clock::Millis;
 
 /// Record flag: the key has an active stick, whose group and last activity follow.
 const ACTIVE: u8 = 1;
-/// Record flag: the client has the rank `Visits::Regular`.
+/// Record flag: the client has the eviction rank `Visits::Regular`.
 const RETURNED: u8 = 2;
-/// Record flag: this is the most recently routed of its address's sticks with a first-message
-/// slice.
+/// Record flag: this stick has routed a connection more recently than the other sticks of its
+/// client address. Only set for keys that have a `slice`.
 const LATEST: u8 = 4;
-/// Record flag: no server has answered the client. Older builds ignore this flag.
+/// Record flag: no server has answered this UDP client. Older builds ignore this flag.
 const UNANSWERED: u8 = 8;
-/// Record flags for the ranks `Connected`, `Twice` and `Reconnected` of [`Visits`]. The rank `Once`
-/// has no flag. Older builds ignore these flags.
+/// Record flags for the eviction ranks `Connected`, `Twice` and `Reconnected` of [`Visits`]. The
+/// rank `Once` has no flag. Older builds ignore these flags.
 const CONNECTED: u8 = 16;
 const TWICE: u8 = 32;
 const RECONNECTED: u8 = 48;
@@ -163,8 +164,9 @@ impl Table {
 
 /// Methods that the new process calls during an upgrade.
 impl Table {
-    /// Inserts the sticks received from the old process, replacing or removing existing sticks with
-    /// the same keys. No connection may be using the table yet.
+    /// Applies the records received from the old process. Each record replaces any stick with the
+    /// same key. A record without a stick, such as one for a key that the old process has removed,
+    /// only deletes. No connection may be using the table yet.
     pub fn apply_copy(&self, TableCopy(mut records): TableCopy) {
         // Insert the oldest sticks first, because the idle lists are sorted by activity.
         records.sort_unstable_by_key(|record| record.activity);
@@ -235,8 +237,8 @@ impl Table {
         shard.entry_ref(slot)
     }
 
-    /// Increments the table's and the group's number of sticks without checking `max_entries`. As
-    /// with a reload, a lower limit does not remove existing sticks.
+    /// Increments the table's and the group's number of sticks without checking `max_entries`. The
+    /// limit only keeps new clients out; clients that already have a group keep it.
     pub(super) fn count_entry(&self, group: StickId, visits: Visits) {
         self.count_of(visits).fetch_add(1, Ordering::Relaxed);
         self.group_counts.add(group, 1);

@@ -70,9 +70,9 @@ impl IdleList {
         (entry.prev, entry.next) = (prev, next);
     }
 
-    /// Returns the slot before which a stick with this `activity` must be inserted. The list's last
-    /// stick must be newer than `activity`. The search is short, because imports are sorted by
-    /// time.
+    /// Returns the storage slot before which a stick with this `activity` must be inserted. The
+    /// list's last stick must be newer than `activity`. The search starts at the previous
+    /// out-of-order insertion. It is short, because imported sticks arrive sorted by time.
     fn successor(&self, store: &Store<Entry>, activity: Millis) -> u32 {
         let mut at = if self.finger == NO_SLOT {
             self.tail
@@ -113,8 +113,8 @@ impl IdleList {
     }
 }
 
-/// For each client address, a linked list of its sticks whose keys have a first-message slice. The
-/// most recently routed stick comes first.
+/// For each client address, a linked list of its sticks whose keys have a `slice` (such as bytes
+/// from a first message). The stick that most recently routed a connection comes first.
 #[derive(Debug, Default)]
 pub(in crate::stick_table) struct RoutedLists {
     /// Maps each client address to the storage slot at the head of its list.

@@ -62,11 +62,14 @@ use shard::Shard;
 pub struct Settings {
     /// How long a stick lives after its client's last activity. Rounded down to milliseconds.
     pub expiration: Duration,
-    /// Maximum number of sticks in the table.
+    /// Maximum number of sticks in the table. Sticks of UDP clients that no server has answered may
+    /// exceed it.
     pub max_entries: usize,
-    /// Whether a full table evicts a stick for a new client, or refuses that client.
+    /// Whether a full table evicts a stick for a new client, or refuses that client. Even when set
+    /// to refuse, the table evicts from a service that has more sticks than the client's service.
     pub full: StickTableFull,
-    /// The policy that chooses the group for a new client.
+    /// The default policy that chooses the group for a new client. The `balance` setting of the
+    /// client's service overrides it.
     pub balance: Balance,
 }
 
@@ -88,8 +91,8 @@ pub struct Table {
     /// The most recently applied settings. Each shard has its own copy.
     settings: Mutex<(Settings, Expirations)>,
     pub(super) summaries: Arc<Summaries>,
-    /// Number of sticks whose rank is not `Visits::Unanswered`, including sticks about to be
-    /// inserted.
+    /// Number of sticks, except those of UDP clients that no server has answered. Sticks that are
+    /// about to be inserted are included.
     answered: AtomicUsize,
     /// Number of sticks of UDP clients that no server has answered, including sticks about to be
     /// inserted.
@@ -151,8 +154,8 @@ impl Table {
     }
 
     /// Applies new settings. The new `expiration` also applies to existing sticks, counted from
-    /// their last activity. Lowering `max_entries` keeps new clients out, but removes only sticks
-    /// of UDP clients that were never answered.
+    /// their last activity. Lowering `max_entries` does not remove the surplus sticks, except those
+    /// of UDP clients that no server has answered.
     pub fn apply(&self, settings: Settings) {
         self.configure(settings, Expirations::all(in_ms(settings.expiration)));
     }
@@ -198,8 +201,8 @@ impl Table {
     }
 
     /// Runs `change`, which may alter the eviction rank of the stick in `slot`, and updates the
-    /// counts of answered and unanswered sticks. Returns `true` if the stick went from unanswered
-    /// to answered.
+    /// counters `answered` and `unanswered` to match. Returns `true` if the stick has left the rank
+    /// `Visits::Unanswered`, which means that a server has answered the client for the first time.
     fn recount(&self, shard: &mut Shard, slot: u32, change: impl FnOnce(&mut Shard)) -> bool {
         let before = shard.store[slot].visits;
         change(shard);
@@ -357,8 +360,8 @@ impl Table {
         let entry = &shard.store[slot];
         let is_provisional = entry.is_provisional();
         let is_its_own = failed.created && entry.state == EntryState::Provisional;
-        // Move a known client only if it has no open connection: while one is open, the client's
-        // session still works.
+        // After a server failure, move an existing stick only if the client has no open connection.
+        // An open connection shows that the server still works for this client.
         let has_lost_its_server = is_dead && entry.open == 0;
         if is_its_own || has_lost_its_server {
             let (balance, key) = (shard.settings.balance, entry.key());
@@ -614,7 +617,7 @@ impl StickTable for Table {
     }
 }
 
-/// Returns the group with this stick id, if it exists and still serves its existing clients.
+/// Returns the group that sticks refer to by `id`, unless that group was removed or is Disabled.
 fn usable(groups: &Groups, id: StickId) -> Option<&Group> {
     let group = groups.of_stick(id);
     group.filter(|group| group.status().is_usable())
@@ -628,8 +631,8 @@ fn assignment(shard: &Shard, slot: u32, group: &Group, created: bool) -> Assignm
     }
 }
 
-/// Converts the new assignment after a failed connect to a route, or `None` to a refusal.
-/// none.
+/// Converts the outcome of a failed connect to a route: the newly assigned group, or the refusal
+/// `ConnectFailed` if there is none.
 fn moved(to: Option<Assignment>) -> Route {
     to.map_or(Route::Refuse(Refusal::ConnectFailed), Route::Group)
 }

@@ -32,8 +32,9 @@ impl Table {
         Some(removed)
     }
 
-    /// Moves a client's stick to the group `to`, if the stick still points to `from`. A client with
-    /// open connections is moved only if `is_disabled`, which means that `from` is Disabled.
+    /// Moves a client's stick to the group `to`, if the stick is active and still points to `from`.
+    /// Set `is_disabled` if `from` is Disabled. Otherwise a client with open connections is not
+    /// moved.
     pub(crate) fn fail_over(
         &self,
         key: KeyRef<'_>,
@@ -61,8 +62,9 @@ impl Table {
     }
 
     /// Adds or renews an imported stick. Fails if the client has connections to another group, or
-    /// if the table is full. Unlike [`Table::place`], it never replaces a stick in use, so the
-    /// workers need not be paused.
+    /// if the client is new and the table is full. Unlike [`Table::place`], it never replaces a
+    /// stick that connections are using, so it is safe while the proxy's worker threads keep
+    /// routing.
     pub(crate) fn import(&self, stick: &ImportedStick, now: Millis) -> Result<(), NotImported> {
         let (key, group, visits) = (stick.key.as_ref(), stick.group, Visits::Regular);
         let ip_hash = self.hasher.ip(key.ip);

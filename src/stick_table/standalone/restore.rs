@@ -33,11 +33,11 @@ pub enum Remaining {
 
 impl Table {
     /// Adds saved sticks to a table that is not in use yet, and returns how many were added. Sticks
-    /// with no time left are dropped. If there are too many, the surplus is dropped in eviction
-    /// order: lowest `Visits` rank first, then closest to expiry.
+    /// with no time left are dropped. If there are too many, those that a full table would evict
+    /// first are dropped.
     ///
-    /// Sticks of groups that no longer exist are restored too, because the groups may come back.
-    /// Otherwise their clients get another group when they connect.
+    /// Sticks of groups that no longer exist are restored too, because the groups may come back. If
+    /// the group is still missing when the client connects, the client gets another group.
     pub(crate) fn restore_sticks(&self, mut entries: Vec<RestoredEntry>, now: Millis) -> usize {
         let settings = self.settings();
         entries.retain(|entry| entry.remaining != Remaining::Left(Duration::ZERO));
@@ -70,9 +70,9 @@ impl Table {
     }
 }
 
-/// Sorts sticks into the order in which a full table would evict them. Unanswered UDP clients come
-/// before all others. Within each of these two classes, the service with the most sticks loses
-/// first.
+/// Sorts sticks into the order in which a full table would evict them. UDP clients that no server
+/// has answered come before all others. Within each of these two classes, the service with the most
+/// sticks loses first.
 fn in_eviction_order(mut entries: Vec<RestoredEntry>) -> impl Iterator<Item = RestoredEntry> {
     entries.sort_by_key(|entry| (entry.visits, entry.remaining));
     let mut counts = HashMap::new();

@@ -1,6 +1,6 @@
-//! Per-service bookkeeping of the standalone table. Each service has its own idle lists, because it
-//! has its own `expiration`. Each also has its own count of sticks, which determines the service
-//! that a full table evicts from.
+//! Per-service bookkeeping of the standalone table. Each service has its own lists of idle sticks,
+//! because it has its own `expiration`. Each also has its own count of sticks, because a full table
+//! evicts from the service with the most sticks.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -19,7 +19,8 @@ use crate::util::clock::Millis;
 /// A service's stick counts and oldest idle times, which can be read without locking a shard.
 #[derive(Debug)]
 pub(super) struct Summary {
-    /// The service's number of sticks: index 0 for unanswered UDP clients, index 1 for all others.
+    /// The service's number of sticks: index 0 for UDP clients that no server has answered, index 1
+    /// for all others.
     entries: [AtomicU64; 2],
     /// The oldest `last_activity` on each of the service's idle lists, by shard and eviction rank.
     oldest: [CachePadded<[AtomicU64; Visits::ALL.len()]>; SHARDS],

@@ -149,16 +149,16 @@ impl Shard {
     }
 
     /// Points a stick to another group, and makes it `Provisional` with one connection connecting.
-    /// Existing references to the stick become stale. `first` is the eviction rank of a new client,
-    /// which caps the rank of an expired stick.
+    /// Existing references to the stick become stale. `first` is the eviction rank that a new
+    /// client would get. If the stick has expired, its rank is lowered to at most `first`.
     pub fn reassign(&mut self, slot: u32, group: StickId, first: Visits, now: Millis) {
         self.note_change(slot);
         self.leave_idle_list(slot);
         let version = self.take_version();
         let entry = &mut self.store[slot];
         if !entry.is_valid(now, &self.expirations) {
-            // Treat the client of an expired stick as new. Take the lower rank, because only a
-            // server's answer may raise `Visits::Unanswered`.
+            // Treat the client of an expired stick as new, but never raise its eviction rank. Only
+            // a server's answer may lift a client out of `Visits::Unanswered`.
             entry.visits = entry.visits.min(first);
         } else {
             entry.visits = entry.visits_with_connection(now);
@@ -173,7 +173,8 @@ impl Shard {
         self.counts.changes += 1;
     }
 
-    /// Updates a stick whose group has been given a different stick id.
+    /// Changes the id by which the stick in `slot` refers to its group. The group itself stays the
+    /// same.
     pub fn change_id(&mut self, slot: u32, id: StickId) {
         self.note_change(slot);
         let entry = &mut self.store[slot];
@@ -182,8 +183,9 @@ impl Shard {
         self.queue_for_journal(slot);
     }
 
-    /// Routes one more connection by an existing stick. A `Provisional` stick becomes `Pinned`, so
-    /// it can no longer be moved.
+    /// Routes one more connection by an existing stick. If the stick's first connection is still
+    /// connecting, the stick becomes `Pinned`: that connection can no longer move it to another
+    /// group.
     pub fn join(&mut self, slot: u32) {
         self.add_connecting(slot);
         let entry = &mut self.store[slot];
@@ -193,7 +195,7 @@ impl Shard {
         self.note_routed(slot);
     }
 
-    /// Counts one more connection as connecting on the stick in `slot`.
+    /// Increments the number of connects in progress for the stick in `slot`.
     pub fn add_connecting(&mut self, slot: u32) {
         if !self.store[slot].visits.is_answered() {
             self.leave_idle_list(slot);
@@ -216,8 +218,9 @@ impl Shard {
         self.open_with(slot, visits.answered(), now);
     }
 
-    /// Counts a connection that was established earlier as open again. Unlike `open`, this is not
-    /// treated as a new visit for the client's eviction rank.
+    /// Moves one of the stick's connections from `connecting` to `open`, because it had already
+    /// been established earlier. Unlike the method `open`, this does not count as a new visit for
+    /// the client's eviction rank.
     pub fn resume(&mut self, slot: u32, now: Millis) {
         self.open_with(slot, self.store[slot].visits.answered(), now);
     }
@@ -253,7 +256,7 @@ impl Shard {
         let entry = &mut self.store[slot];
         if entry.visits != visits {
             entry.visits = visits;
-            entry.stored = false; // the new rank still has to be written to the journal
+            entry.stored = false; // the new eviction rank must be written to the journal
             self.counts.changes += 1;
         }
     }
@@ -290,8 +293,8 @@ impl Shard {
         }
     }
 
-    /// Counts an established connection as connecting while its server is silent, and as open again
-    /// when the silence ends.
+    /// Handles a report that an established connection's server has stopped, or resumed,
+    /// acknowledging data. In between, the connection is counted as connecting instead of open.
     pub fn note_silence(&mut self, slot: u32, silence: Silence, now: Millis) {
         match silence {
             Silence::Begins => {
@@ -329,8 +332,9 @@ impl Shard {
         let was_idle = entry.is_idle();
         entry.connecting = entry.connecting.saturating_sub(1);
         if entry.is_idle() && !was_idle {
-            // The last session of an unanswered UDP client has ended. Use the current time as the
-            // last activity, by which the idle list is sorted.
+            // The last session has ended for a UDP client that no server has answered. Use the
+            // current time as its last activity, so that the stick goes to the end of the sorted
+            // idle list.
             if entry.is_valid(self.latest_now, &self.expirations) {
                 entry.last_activity = self.latest_now;
                 self.services.push_idle(&mut self.store, slot);
@@ -442,6 +446,6 @@ impl Shard {
 pub(in crate::stick_table) enum Expired {
     /// The stick was removed. It had this group and this eviction rank.
     Removed(StickId, Visits),
-    /// The stick was kept, because connects are still in progress on it.
+    /// The stick was kept, because connections that it has routed are still connecting.
     Lapsed,
 }

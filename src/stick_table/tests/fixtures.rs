@@ -25,8 +25,8 @@ pub const PORT: Port = Port::Tcp(5280);
 /// A UDP port that no test group serves by default.
 pub const OTHER_PORT: Port = Port::Udp(5280);
 
-/// Builds groups and tables for a test. They share one registry, so counters survive when the
-/// groups are rebuilt. It is not a Raft cluster.
+/// A factory for a test's groups and stick tables; despite its name, not a Raft cluster. They all
+/// share one `GroupRegistry`, so the groups' counters survive when the groups are rebuilt.
 pub struct Cluster {
     pub registry: Arc<GroupRegistry>,
 }
@@ -150,7 +150,8 @@ pub fn key(number: u32) -> KeyRef<'static> {
     }
 }
 
-/// Returns the key that consists of the address `ip(number)` and a first-message `slice`.
+/// Returns the key that consists of the address `ip(number)` and `slice`, the bytes from the
+/// client's first message.
 pub fn slice_key(number: u32, slice: &[u8]) -> KeyRef<'_> {
     KeyRef {
         ip: ip(number),

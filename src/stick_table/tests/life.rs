@@ -34,7 +34,8 @@ fn a_key_keeps_its_group_until_expiration_after_its_last_close() {
     assert_eq!(again.group, StickId(1));
 
     visit(&table, key(2), &both, second(28));
-    visit(&table, key(3), &both, second(28)); // both groups have one stick, so group 1 wins the tie
+    // Each group has one stick now, so key 3 goes to group 1, which has the lower id.
+    visit(&table, key(3), &both, second(28));
     let just_before = route(&table, key(1), &both, Millis(second(29).0 - 2));
     assert!(!just_before.created);
     table.abandoned(just_before.stick, second(29));
@@ -460,7 +461,8 @@ fn only_a_failing_check_lets_a_known_client_change_its_group() {
         assert_eq!(after, KEEPS_GROUP, "{case}");
         assert_eq!(route(&table, key(1), &groups, second(1)).group, StickId(1));
     }
-    // The client also keeps its group if the configuration file drains it and its check fails.
+    // The client also keeps its group if the configuration file drains that group and the group's
+    // health check fails.
     let cluster = Cluster::new();
     let table = cluster.table(settings());
     visit(&table, key(1), &cluster.groups([up(1)]), second(0));

@@ -34,8 +34,8 @@ const RULES: &[Rule] = &[
     Rule::Least(Measure::ConnectionsThenTurns),
 ];
 
-/// Generates the settings of up to 79 groups. About half of them are identical, so that one pool of
-/// groups is large.
+/// Generates the settings of up to 79 groups. About half of them are identical, so that the
+/// balancer often has many equally suitable groups to choose from.
 fn kinds() -> impl Strategy<Value = Vec<&'static str>> {
     select(KINDS).prop_flat_map(|usual| vec(prop_oneof![Just(usual), select(KINDS)], 1..80))
 }

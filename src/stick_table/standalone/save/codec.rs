@@ -13,9 +13,9 @@
 //! with a 'Z' frame; a journal ends wherever its process stopped writing.
 //!
 //! - Version 1 stores no eviction rank, so all its clients are read as `Visits::Regular`.
-//! - Version 2 adds the rank `Once`, but has no unanswered clients.
-//! - Version 3 repeats the version in the header, so that a checksum covers it. Its journals have
-//!   'R' frames with removed entries, of which only the key is used.
+//! - Version 2 stores only the ranks `Once` and `Regular`.
+//! - Version 3 stores all ranks. It repeats the version in the header, so that a checksum covers
+//!   it. Its journals have 'R' frames with removed entries, of which only the key is used.
 
 use crate::config::{KeyType, MAX_SLICE_END, ServiceId};
 use crate::groups::StickId;
@@ -53,8 +53,8 @@ const END: u8 = b'Z';
 
 const FORM_IPV6: u8 = 1;
 const FORM_SLICE: u8 = 2;
-/// Values in a record's `form` byte that encode the client's [`Visits`] rank. Zero means `Regular`.
-/// Format version 1 has only that rank, and version 2 adds `FORM_ONCE`.
+/// Values in a saved stick's first byte (`form`) that encode the client's eviction rank. Zero means
+/// `Visits::Regular`. Format version 1 has only that rank, and version 2 adds `FORM_ONCE`.
 const FORM_ONCE: u8 = 4;
 const FORM_UNANSWERED: u8 = 8;
 const FORM_CONNECTED: u8 = 12;

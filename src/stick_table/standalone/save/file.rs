@@ -105,8 +105,8 @@ impl EntryFile {
         }
     }
 
-    /// Reads the next frame as a block. A block is written in one piece, so it is either decoded
-    /// completely or rejected.
+    /// Reads the next frame and decodes all sticks in it. If any of them is malformed, the whole
+    /// frame is rejected as damaged.
     fn block(&mut self) -> Result<Block, Unusable> {
         let shape = self.header.shape;
         let block = match self.frames.next()? {

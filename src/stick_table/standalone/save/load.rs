@@ -37,7 +37,7 @@ pub(crate) struct Restored {
 /// logged as an error and renamed. The remaining files are still used.
 ///
 /// # Errors
-/// A file exists but cannot be read. No file is changed then, because that file may be intact.
+/// A file exists but cannot be read. That file is not renamed, because it may be intact.
 pub(crate) fn load_sticks(
     path: &Path,
     shape: &KeyShape,
@@ -185,7 +185,7 @@ impl Loading {
     }
 
     /// Replays the journals over the saved sticks after a crash. Each resulting stick gets a full
-    /// expiration.
+    /// expiration, because it is unknown how long its connections stayed open.
     fn after_unclean_end(
         &mut self,
         saved: Vec<SavedEntry>,

@@ -52,7 +52,7 @@ pub use crate::released::stick_table::{Restored, load};
 /// have changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeyShape {
-    /// The kind of key, including the byte range of its first-message slice.
+    /// The kind of key, including which bytes of the client's first message it uses.
     pub key_type: KeyType,
     /// The setting `key_ipv6_prefix`: how many bits of an IPv6 address are in the key, 1 to 128.
     pub ipv6_prefix: u8,

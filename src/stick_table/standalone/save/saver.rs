@@ -37,10 +37,11 @@ pub(super) struct Shared {
     pub save_failures: AtomicU64,
     pub records: AtomicU64,
     pub journal_failures: AtomicU64,
-    /// The error of the last full save, or `None` if it succeeded.
+    /// The error of the last failed full save or journal sync. `None` once a full save has
+    /// succeeded.
     pub last_error: Mutex<Option<String>>,
-    /// Reply channels of pending `save_now` calls. Each gets the result of the next save or sync to
-    /// start.
+    /// Reply channels of the `save_now` calls whose save has not started yet. Each gets the result
+    /// of the next full save or journal sync.
     pub requests: Mutex<Vec<SaveRequest>>,
 }
 
@@ -52,13 +53,13 @@ pub(super) const ABANDON: u8 = 2;
 /// Makes the save thread write the queued changes to the journal and exit, for an upgrade.
 pub(super) const HAND_OVER: u8 = 3;
 
-/// Counters for the saving of the stick table, since the process started.
+/// Counters for the saving of the stick table. They continue across an upgrade.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[serde(default)]
 pub struct SaveCounts {
     /// Number of full saves that were written.
     pub saves: u64,
-    /// Number of full saves that failed.
+    /// Number of full saves and journal syncs that failed.
     pub save_failures: u64,
     /// Number of records written to journals.
     pub records: u64,
@@ -208,7 +209,8 @@ impl Shared {
         self.requests.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Records the result of a full save. `error` is `None` if the save succeeded.
+    /// Records a successful full save if `error` is `None`, and otherwise a failed full save or
+    /// journal sync.
     pub fn note_save(&self, error: Option<String>) {
         let counter = match error {
             None => &self.saves,
@@ -225,7 +227,7 @@ impl Shared {
 pub struct SaveStatus(Arc<Shared>);
 
 impl SaveStatus {
-    /// Returns the numbers of saves, journal records and failures since the process started.
+    /// Returns the numbers of saves, journal records and failures so far.
     pub fn counts(&self) -> SaveCounts {
         SaveCounts {
             saves: self.0.saves.load(Ordering::Relaxed),
@@ -245,7 +247,8 @@ impl SaveStatus {
         add(&self.0.journal_failures, before.journal_failures);
     }
 
-    /// Returns the error of the last full save, or `None` if that save succeeded.
+    /// Returns the error of the last failed full save or journal sync. Returns `None` once a full
+    /// save has succeeded.
     pub fn last_error(&self) -> Option<String> {
         let error = self.0.last_error.lock();
         error.unwrap_or_else(PoisonError::into_inner).clone()

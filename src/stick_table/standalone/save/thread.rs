@@ -36,8 +36,8 @@ const JOURNAL_DELAY: Duration = Duration::from_millis(20);
 const MIN_SWEEP_INTERVAL: Duration = Duration::from_millis(50);
 const MAX_SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A full save replaces a mere sync of the journal if the table's sticks outnumber the journal's
-/// records by at most this many.
+/// Threshold for choosing a full save over a sync of the journal. A full save is written unless the
+/// table's sticks outnumber the journal's records by more than this.
 const CHEAP_SAVE_ENTRIES: u64 = 2_000;
 
 /// The longest interval between save attempts after a failed save, or while no journal can be
@@ -62,7 +62,7 @@ pub(super) struct SaveThread {
     /// The value of [`Table::changes`] when the save in progress began.
     saving_changes: u64,
     /// The value of [`Table::changes`] when the last successful save began. `None` before the first
-    /// save and after a journal error, which forces a full save.
+    /// save and after a failed journal write; the next save is then always a full save.
     saved_changes: Option<u64>,
     last_save_failed: bool,
     /// Reply channels of the `save_now` calls that wait for the save in progress.
@@ -112,7 +112,9 @@ impl SaveThread {
             watched.alive();
             match self.shared.phase.load(Ordering::Acquire) {
                 STOP => {
-                    drop(watched); // leave the watchdog, because the final save may take long
+                    // Unregister this thread from the watchdog, because the final save may take
+                    // long.
+                    drop(watched);
                     return self.finish();
                 }
                 phase @ (ABANDON | HAND_OVER) => {
@@ -239,8 +241,9 @@ impl SaveThread {
     /// Starts the new journal that will follow the next full save.
     ///
     /// The current journal is kept if it is empty. It is also kept if the last save failed: the old
-    /// save still needs that journal, and repeated failures must not pile up journals. A broken
-    /// journal is always replaced, because its last record of a key may be older than the save.
+    /// save still needs that journal, and repeated failures must not pile up journals. After a
+    /// failed write, the journal is always replaced. It lacks later changes, so replaying it over
+    /// the new save would restore outdated sticks.
     fn rotate_journal(&mut self, now: Millis) {
         let can_stay = |journal: &Journal| {
             !journal.is_broken() && (journal.is_empty() || self.last_save_failed)

@@ -83,8 +83,9 @@ fn until_full(block: &[u8]) -> ControlFlow<()> {
     }
 }
 
-/// An open journal file. After a failed write it accepts no more records. Records after a torn
-/// write could not be read, and a gap would make an outdated record of a key look current.
+/// An open journal file. After a failed write it accepts no more records, for two reasons. Records
+/// that follow a partial write could not be read back. And with some records missing, an outdated
+/// record of a key could look current.
 #[derive(Debug)]
 pub(super) struct Journal {
     file: File,

@@ -71,8 +71,8 @@ impl World {
     }
 
     /// Asserts that the idle lists are sorted by activity, and contain exactly the active sticks
-    /// without an open connection. Sticks of unanswered UDP clients are listed only if they have no
-    /// session.
+    /// without an open connection. A UDP client that no server has answered is on a list only if it
+    /// has no session.
     fn check_idle_lists(&self) {
         for cell in &self.table.shards {
             let shard = cell.lock();

@@ -64,14 +64,16 @@ impl World {
         }
     }
 
-    /// Asserts that the table evicted exactly one stick of the rank `first`, or none if `first` is
-    /// `None`, and drops that stick from the model. Any stick of that rank is accepted.
+    /// Asserts that the table evicted exactly one stick, and drops that stick from the model.
+    /// `first` is the expected stick's place in the eviction order; any stick tied for that place
+    /// is accepted. If `first` is `None`, asserts that nothing was evicted.
     pub fn expect_evicted(&mut self, first: Option<Rank>) {
         let gone = self.take_gone();
         assert_eq!(gone, Vec::from_iter(first), "one of the first to evict");
     }
 
-    /// Drops the model's sticks that the real table no longer has. Returns their ranks, sorted.
+    /// Drops the model's sticks that the real table no longer has. Returns their places in the
+    /// eviction order, sorted.
     fn take_gone(&mut self) -> Vec<Rank> {
         let keys = self.entries.keys().copied();
         let gone: Vec<PlainKey> = keys.filter(|key| self.view(key).is_none()).collect();

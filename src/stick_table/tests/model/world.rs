@@ -203,19 +203,23 @@ impl World {
             .then_some((entry.visits, entry.last_activity))
     }
 
-    /// Returns the lowest eviction rank among the idle sticks for which `may_go` is true.
+    /// Returns the first place in the eviction order among the idle sticks for which `may_go` is
+    /// true.
     fn first_rank(&self, may_go: impl Fn(&Plain) -> bool) -> Option<Rank> {
         let entries = self.entries.values();
         let idle = entries.filter(|entry| entry.is_idle() && may_go(entry));
         idle.map(|entry| self.rank(entry)).min()
     }
 
-    /// Returns the rank of the stick to remove if answered clients fill the table by themselves.
+    /// Returns the place in the eviction order of the stick to remove when the table is full, not
+    /// counting UDP clients that no server has answered. Returns `None` if no other stick may be
+    /// removed.
     pub fn answered_to_evict(&self) -> Option<Rank> {
         self.first_rank(|it| it.visits.is_answered() && (self.evicts() || !self.is_valid(it)))
     }
 
-    /// Returns the rank of the stick to remove if only expired or unanswered sticks may be removed.
+    /// Returns the place in the eviction order of the stick to remove, considering only expired
+    /// sticks and those of UDP clients that no server has answered.
     pub fn other_to_evict(&self) -> Option<Rank> {
         self.first_rank(|it| !it.visits.is_answered() || !self.is_valid(it))
     }

@@ -35,8 +35,8 @@ fn a_clean_stop_keeps_every_key_with_its_group_and_time_left() {
         .map(|entry| (name(&entry.key), entry.remaining))
         .collect();
     for (at, key) in (0..).zip(keys) {
-        // The stick expires 10 s after its activity at `at`. Subtract the 5 s until the save, and 2
-        // s of downtime.
+        // The stick expires 10 s after its activity at `at`. The save happened at second 5, and the
+        // downtime was 2 s.
         let expected = Remaining::Left(Duration::from_secs(10 + at - 5 - 2));
         assert_eq!(left[key.to_string().as_bytes()], expected);
     }
@@ -81,7 +81,7 @@ fn every_state_of_the_files_around_a_full_save_loads_completely() {
     let mut by_hand = ByHand::new();
     by_hand.visit(key(1), second(0));
     by_hand.journal();
-    by_hand.expect_all(second(0)); // only journal 1 exists; there is no save yet
+    by_hand.expect_all(second(0)); // only journal 1 exists; there is no full save yet
     by_hand.save(second(0));
     by_hand.expect_all(second(0)); // the save points to journal 1, which exists
     by_hand.visit(key(2), second(0));
@@ -190,7 +190,8 @@ fn a_revived_entry_that_is_not_in_the_save_is_journalled() {
     }
 }
 
-/// Returns, for each restored key, whether its rank shows that the client connected more than once.
+/// Returns, for each restored key, whether its eviction rank shows that the client connected more
+/// than once.
 fn returned(restored: &Restored) -> BTreeMap<Vec<u8>, bool> {
     let entries = restored.entries.iter();
     entries
@@ -255,7 +256,7 @@ fn clients_in_files_of_version_2_count_as_answered() {
         by_hand.visit(key(number), second(at));
     }
     by_hand.journal();
-    by_hand.set_version(2); // records of these ranks are identical in version 2
+    by_hand.set_version(2); // the ranks `Once` and `Regular` are encoded alike in version 2
     let expected = [Visits::Once, Visits::Regular, Visits::Once, Visits::Regular];
     assert_eq!(by_hand.restored_visits(), expected.map(Some));
 }
@@ -268,7 +269,8 @@ fn unanswered_clients_are_known_after_a_stop_and_after_a_crash() {
     by_hand.journal();
     by_hand.rotate();
     by_hand.save(second(0));
-    by_hand.visit(key(2), second(0)); // key 2's first answer is only in the journal
+    // Key 2 gets its first answer from a server. This change is only in the journal.
+    by_hand.visit(key(2), second(0));
     by_hand.send(key(3));
     begin_sending(&by_hand.table, key(4), &by_hand.groups, second(0));
     assert_eq!(by_hand.journal(), 3);

@@ -72,7 +72,8 @@ fn name(key: &Key) -> Vec<u8> {
     key.as_ref().to_string().into_bytes()
 }
 
-/// Returns the group of each stick in the table that is not provisional, by the key's text.
+/// Returns the table's sticks as a map from the key's text to the group. New sticks whose first
+/// connection is still connecting are left out.
 fn active(table: &Table, now: Millis) -> BTreeMap<Vec<u8>, u32> {
     let mut found = BTreeMap::new();
     let mut next = Some(Cursor::START);

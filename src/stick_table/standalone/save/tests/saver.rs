@@ -135,8 +135,9 @@ fn nothing_is_lost_while_saves_run_under_traffic() {
     });
     assert!(enough(), "{:?}", process.saver.status().counts());
 
-    // Visit known, expired and new keys while saves still run. Then stop the saves, so that no
-    // later save can hide a missing journal record.
+    // Visit known, expired and new keys while periodic saves still run. Then stop these saves: a
+    // later full save would write a stick even if its journal record was missing, and so hide the
+    // loss.
     let last_visits: Vec<(u32, Millis, StickId)> = (0..500)
         .chain(20_000..20_500)
         .chain(5_000_000..5_000_500)
@@ -202,8 +203,8 @@ fn a_large_table_is_written_anew_only_when_its_journal_is_as_large() {
     let counts = || second.saver.status().counts();
     for round in 1..=20 {
         second.visit(10_000 + round);
-        // Wait for at least two records per round: the eviction and the new stick. The new stick
-        // gets an extra record if the journal is written while its connection is open.
+        // Wait for at least two journal records per round: the eviction and the new stick. There
+        // may be a third, because the new stick's eviction rank changes when its connection closes.
         wait_until("two records", || counts().records >= 2 * u64::from(round));
     }
     assert_eq!(counts().saves, 1);
@@ -281,7 +282,8 @@ fn without_a_journal_saves_go_on_and_the_journal_is_retried() {
         process.visit(keys.next().unwrap());
         counts().records > records
     });
-    // Check only that the directory is gone, because a later save may have deleted the journal.
+    // Check only that the obstructing directory is gone. The journal file of that name need not
+    // exist, because a later save may have deleted it.
     assert!(!in_the_way.is_dir());
 }
 
