@@ -98,7 +98,7 @@ spec:
               app: tcpffee
       containers:
         - name: tcpffee
-          image: tcpffee:0.3.0
+          image: tcpffee:0.4.0
           securityContext:
             readOnlyRootFilesystem: true
             allowPrivilegeEscalation: false
