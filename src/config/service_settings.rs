@@ -281,8 +281,8 @@ impl ServiceSettings {
         })
     }
 
-    /// Returns whether the service's IPv6 listeners must not accept IPv4. This is the case if
-    /// `ipv6_only` is set, or if the service has IPv4 listeners too.
+    /// Returns whether the service's IPv6 listeners must not accept IPv4. This is the case if the
+    /// service has IPv4 listeners too, or if it binds `::` with `ipv6_only` set.
     pub fn is_v6only(&self) -> bool {
         self.bind_addrs
             .iter()

@@ -127,9 +127,8 @@ pub fn max_and_excess(config: &ProcessSettings, possible: usize) -> (usize, usiz
     (max, if is_shared { excess } else { 0 })
 }
 
-/// Returns the usage and id of the service that uses the most of `resource`, other than `own`.
-/// Returns `None` unless that service uses at least two more than `own`. If `own` uses nothing, one
-/// more is enough.
+/// Returns the usage and id of the other service that uses the most of `resource`, if it uses at
+/// least two more than `own`. If `own` uses nothing, one more is enough.
 fn larger_service(cx: &Context, own: &Service, resource: Resource) -> Option<(usize, ServiceId)> {
     let others = cx
         .generation

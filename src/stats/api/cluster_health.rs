@@ -6,8 +6,8 @@ use super::peers::{Peer, Peers};
 use super::raft::{Raft, RaftGroup, RaftRole};
 use crate::config::NoQuorum;
 
-/// The maximum number of warnings that each name a setting whose value differs between this node's
-/// configuration file and the cluster. One extra warning gives the number of further differences.
+/// Each setting that differs between this node's file and the cluster gets a warning, up to this
+/// many. One more warning gives the number of further differences.
 const MAX_DIFFERENCES: usize = 20;
 /// The names by which health messages refer to the two Raft groups.
 const STICK_TABLE: &str = "Raft of the stick table";

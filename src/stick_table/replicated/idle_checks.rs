@@ -214,8 +214,9 @@ impl TableState {
         can_evict
     }
 
-    /// Starts idle checks for the eviction candidates in `next`, unless more than half of them are
-    /// being checked already. This way the nodes have answered before new clients need the room.
+    /// Starts idle checks for all eviction candidates in `next`, if the first or the middle one is
+    /// neither being checked nor close to expiry. This way the nodes have answered before new
+    /// clients need the room.
     pub(super) fn start_idle_checks_early(&mut self, next: Vec<ExpiryKey>, now: Now) {
         let half = next.len().div_ceil(2).max(1);
         let mut first_and_middle = next.iter().step_by(half);

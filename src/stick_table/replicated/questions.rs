@@ -12,7 +12,8 @@ use super::agreed::Agreed;
 use super::node::Identity;
 use crate::stick_table::question::Question;
 
-/// The maximum number of questions kept. Beyond this number, the oldest question is dropped.
+/// The maximum number of stored [`Question`]s, which are operators' requests about the open
+/// connections of each node. Beyond this number, the oldest question is dropped.
 const MAX_QUESTIONS: usize = 256;
 
 #[derive(Debug, Default)]

@@ -10,8 +10,8 @@ use crate::proxy::sockets::direction::Flow;
 use crate::proxy::sockets::stream::Stream;
 use crate::proxy::worker::Context;
 
-/// After one side has reset the connection, how long the other side may accept no bytes before it
-/// is reset with data still undelivered.
+/// After one side has reset the connection, the remaining data is still sent to the other side. If
+/// that makes no progress for this long, the other side is reset too.
 pub const RESET_PATIENCE: Duration = Duration::from_secs(5);
 /// The shortest and longest interval between checks of the surviving side's send queue, after the
 /// other side has reset the connection.
