@@ -195,7 +195,16 @@ impl KeptFile {
 /// process ends.
 #[derive(Debug)]
 pub struct PathLock {
-    _file: File,
+    file: File,
+}
+
+impl Drop for PathLock {
+    /// Releases the lock explicitly. A check's program that is just starting has a copy of every
+    /// descriptor until it calls exec(2), and that copy would keep the lock after the file is
+    /// closed.
+    fn drop(&mut self) {
+        let _ = flock(&self.file, FlockOperation::Unlock);
+    }
 }
 
 /// The reason why a state file could not be locked.
@@ -280,7 +289,7 @@ pub fn lock_path(path: &Path) -> Result<PathLock, LockError> {
     let _ = file
         .set_len(0)
         .and_then(|()| writeln!(file, "{}", std::process::id()));
-    Ok(PathLock { _file: file })
+    Ok(PathLock { file })
 }
 
 fn holder(file: &mut File) -> String {
@@ -321,6 +330,16 @@ mod tests {
         ] {
             assert!(message.contains(part), "{message:?} lacks {part:?}");
         }
+        drop(first);
+        lock_path(&path).unwrap();
+    }
+
+    #[test]
+    fn a_copy_of_the_descriptor_does_not_keep_a_dropped_lock() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("sticks");
+        let first = lock_path(&path).unwrap();
+        let _copy = first.file.try_clone().unwrap();
         drop(first);
         lock_path(&path).unwrap();
     }

@@ -14,7 +14,16 @@ pub(super) struct StoreFolder<F: Files> {
     pub(super) path: PathBuf,
     pub(super) owner: Owner,
     /// The lock on the folder, which is released when the last clone is dropped.
-    pub(super) lock: Arc<F::Lock>,
+    pub(super) lock: Arc<FolderLock<F>>,
+}
+
+/// The exclusive lock on a store's folder. Dropping this value releases the lock at once.
+pub(super) struct FolderLock<F: Files>(pub(super) F::Lock);
+
+impl<F: Files> Drop for FolderLock<F> {
+    fn drop(&mut self) {
+        F::unlock(&self.0);
+    }
 }
 
 impl<F: Files> Clone for StoreFolder<F> {

@@ -39,6 +39,17 @@ fn a_store_on_a_real_disk_is_locked_and_found_again() {
     assert!(open_in(&folder).unwrap().2.is_blank());
 }
 
+/// The copy of the descriptor stands for the one in a child process, such as a check's program,
+/// that has not called exec(2) yet.
+#[test]
+fn a_copy_of_the_lock_descriptor_does_not_keep_a_closed_store_locked() {
+    let place = tempfile::tempdir().unwrap();
+    let held = lock(&SystemFiles, place.path()).unwrap();
+    let _copy = held.0.try_clone().unwrap();
+    drop(held);
+    open_in(place.path()).unwrap();
+}
+
 /// Measures writing and recovering a million entries. Run it with
 /// `--release -- --ignored --nocapture`. Recovering the log should take at most 2 s.
 #[test]
