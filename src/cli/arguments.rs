@@ -106,7 +106,7 @@ pub struct Arguments {
     pub config: Option<PathBuf>,
 
     /// Default folder for the files that the process writes, created if it is missing. Commands use
-    /// it to find the process. Replaces TCPFFEE_STATE_DIR
+    /// it to find the process. Overrides TCPFFEE_STATE_DIR
     #[arg(long, short, value_name = "DIR", global = true, value_hint = ValueHint::DirPath)]
     state: Option<PathBuf>,
 

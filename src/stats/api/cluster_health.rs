@@ -18,8 +18,8 @@ pub(super) fn reasons(raft: &Raft) -> Vec<String> {
     let mut reasons = Vec::new();
     let stick_table = raft.stick_table.as_ref();
     let trouble = stick_table.and_then(|group| group.trouble.as_ref());
-    // Report why the cluster rejects this node. Skip this if the stick table's Raft group has the
-    // same text as its `trouble`, because the loop below reports that.
+    // Report why the cluster rejects this node, unless that reason is also the `trouble` of the
+    // stick table's Raft group, which the loop below reports.
     if let Some(node) = &raft.node
         && let Some(why) = node.barred.as_ref().filter(|why| Some(*why) != trouble)
     {

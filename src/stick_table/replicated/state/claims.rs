@@ -119,8 +119,8 @@ impl TableState {
         entry.serial >= claim.first_unseen || claim.majority_since.is_some_and(is_used_after)
     }
 
-    /// Returns whether the claimed group replaces the different group of the client's existing
-    /// stick.
+    /// Returns whether `claim` replaces the client's existing stick, `entry`. Called only if their
+    /// groups differ.
     fn replaces(&self, claim: &Claim, entry: &Entry, is_contested: bool, now: Now) -> bool {
         let is_usable = |group| self.agreement.is_usable(group);
         if !is_usable(claim.group) {
