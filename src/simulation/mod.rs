@@ -30,9 +30,9 @@ use std::ops::Range;
 
 use world::World;
 
-/// The default number of seeds for each kind of simulated cluster. `.ci/run` uses an optimised
-/// build, and runs 100.
-const SEEDS: u64 = 20;
+/// The default number of seeds for each kind of simulated cluster. `.ci/long` uses an optimised
+/// build, and runs 2,000.
+const SEEDS: u64 = 6;
 
 /// Returns the range of seeds to run. `STICK_SEED=n` selects only seed n. `STICK_SEEDS=n` sets the
 /// number of seeds, and `STICK_FIRST_SEED=n` sets the first seed.

@@ -292,6 +292,7 @@ fn a_log_with_members_of_version_2_takes_the_new_clients_of_an_absence() {
 }
 
 #[test]
+#[ignore = "takes long"]
 fn a_datagram_that_passes_while_its_client_is_claimed_renews_the_stick() {
     let mut refused = 0;
     // Try many timings, so that one session ends after the rejoining node has submitted the stick,

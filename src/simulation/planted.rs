@@ -1,5 +1,7 @@
 //! Checks that the random simulation runs detect each planted bug, whichever seeds they start from.
 
+use tcpffee_test_support::scaled;
+
 use super::mutation::{self, Mutation};
 use super::outages::after_outages;
 use super::storms::{CHANGES, CROWDED, PAUSES, SWITCHES, after_storm};
@@ -8,9 +10,6 @@ use super::{odds::STORMY, seeds};
 
 /// The number of consecutive seeds within which each planted bug must be detected.
 const BLOCK: u64 = 100;
-/// The number of blocks of seeds that are tested. The blocks are far apart, and the first begins at
-/// this run's first seed.
-const BLOCKS: u64 = 3;
 
 fn world_for(fault: Mutation, seed: u64) -> World {
     use Mutation::*;
@@ -30,7 +29,8 @@ fn the_simulation_finds_every_mutation() {
     for fault in Mutation::IN_RANDOM_WORLDS {
         mutation::set(Some(fault));
         let is_found = |seed| !world_for(fault, seed).history.violations().is_empty();
-        let firsts = (0..BLOCKS).map(|block| seeds().start + block * 1_000_000);
+        // The first block begins at this run's first seed. A long run adds two that are far away.
+        let firsts = (0..scaled(1, 3)).map(|block| seeds().start + block * 1_000_000);
         let tries: Vec<_> = firsts
             .map(|first| (first..first + BLOCK).position(is_found))
             .collect();

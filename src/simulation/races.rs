@@ -130,6 +130,7 @@ fn a_failed_connect_moves_no_client_that_another_node_has_served_since_the_claim
 }
 
 #[test]
+#[ignore = "takes long"]
 fn a_connect_that_succeeds_during_the_claim_of_an_expiring_stick_renews_it() {
     let mut phases = Vec::new();
     for after_return_ms in (0..400).step_by(10) {

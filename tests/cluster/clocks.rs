@@ -9,7 +9,7 @@ const ALL: [usize; 3] = [1, 2, 3];
 fn a_node_whose_clock_is_an_hour_off_sends_no_key_to_another_group() {
     wall_clock::require_faketime();
     let mut cluster = TestCluster::started(3);
-    cluster.start_clients(ClientLoad::new(400, &ALL));
+    cluster.start_clients(ClientLoad::background(&ALL));
     cluster.wait_rounds(0);
     let shifted = cluster.leader();
     for by in ["+3600s", "-3600s"] {

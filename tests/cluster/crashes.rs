@@ -11,7 +11,7 @@ const ALL: [usize; 3] = [1, 2, 3];
 #[ignore = "takes long, needs root"]
 fn a_killed_leader_sends_no_key_to_another_group() {
     let mut cluster = TestCluster::started(3);
-    cluster.start_clients(ClientLoad::new(1_000, &ALL));
+    cluster.start_clients(ClientLoad::background(&ALL));
     cluster.wait_rounds(0);
     for _ in 0..2 {
         let leader = cluster.leader();
@@ -27,7 +27,7 @@ fn a_killed_leader_sends_no_key_to_another_group() {
 #[ignore = "takes long, needs root"]
 fn killed_followers_send_no_key_to_another_group() {
     let mut cluster = TestCluster::started(3);
-    cluster.start_clients(ClientLoad::new(800, &ALL));
+    cluster.start_clients(ClientLoad::background(&ALL));
     for _ in 0..3 {
         let follower = cluster.follower();
         cluster.kill(&[follower]);
@@ -43,7 +43,7 @@ fn killed_followers_send_no_key_to_another_group() {
 fn killing_two_of_five_nodes_sends_no_key_to_another_group() {
     let all = [1, 2, 3, 4, 5];
     let mut cluster = TestCluster::started(5);
-    cluster.start_clients(ClientLoad::new(600, &all));
+    cluster.start_clients(ClientLoad::background(&all));
     cluster.wait_rounds(0);
     let leader = cluster.leader();
     let follower = cluster.follower();
@@ -59,7 +59,7 @@ fn killing_two_of_five_nodes_sends_no_key_to_another_group() {
 fn all_keys_survive_a_kill_of_all_nodes() {
     let mut cluster =
         TestCluster::started_with(ClusterConfig::new(&ALL, 4).set("expiration", 120), 3);
-    let keys = scaled(500, 2_000);
+    let keys = scaled(200, 2_000);
     cluster.start_clients(ClientLoad::new(keys, &ALL));
     cluster.wait_rounds(0);
     // While clients connect: the last assignments must survive as well.
@@ -79,7 +79,7 @@ fn all_keys_survive_a_kill_of_all_nodes() {
 #[ignore = "takes long, needs root"]
 fn a_rolling_restart_sends_no_key_to_another_group() {
     let mut cluster = TestCluster::started(3);
-    cluster.start_clients(ClientLoad::new(500, &ALL));
+    cluster.start_clients(ClientLoad::background(&ALL));
     cluster.wait_rounds(0);
     for node in ALL {
         cluster.node_mut(node).stop();
@@ -94,7 +94,7 @@ fn a_rolling_restart_sends_no_key_to_another_group() {
 #[ignore = "takes long, needs root"]
 fn without_a_majority_no_key_is_sent_to_another_group() {
     let mut cluster = TestCluster::started(3);
-    let mut load = ClientLoad::new(300, &ALL);
+    let mut load = ClientLoad::background(&ALL);
     load.timeout = Duration::from_secs(2);
     cluster.start_clients(load);
     cluster.wait_rounds(0);

@@ -11,7 +11,7 @@ const ALL: [usize; 3] = [1, 2, 3];
 #[ignore = "takes long, needs root"]
 fn a_wiped_node_comes_back_and_sends_no_key_to_another_group() {
     let mut cluster = TestCluster::started(3);
-    cluster.start_clients(ClientLoad::new(500, &ALL));
+    cluster.start_clients(ClientLoad::background(&ALL));
     cluster.wait_rounds(0);
     for _ in 0..2 {
         let leader = cluster.leader();
@@ -33,7 +33,7 @@ fn a_full_disk_on_one_node_sends_no_key_to_another_group() {
     let small = 2;
     cluster.node(small).use_small_disk(256 * 1024 * 1024);
     cluster.start(&ALL);
-    cluster.start_clients(ClientLoad::new(500, &ALL));
+    cluster.start_clients(ClientLoad::background(&ALL));
     cluster.wait_rounds(0);
     cluster.timeline.fault_begins(small);
     cluster.node(small).fill_disk();

@@ -130,7 +130,7 @@ fn a_wall_clock_is_shifted_for_one_node_only() {
 fn the_check_finds_violations_of_nodes_that_do_not_form_a_cluster() {
     let mut cluster = TestCluster::new(3, 4, ClusterConfig::standalone(4));
     cluster.start(&[1, 2, 3]);
-    cluster.ask_all_keys(ClientLoad::new(1_000, &[1, 2, 3]));
+    cluster.ask_all_keys(ClientLoad::new(400, &[1, 2, 3]));
     let report = cluster.check();
     assert!(
         report.violations.len() > 100,
@@ -143,7 +143,7 @@ fn the_check_finds_violations_of_nodes_that_do_not_form_a_cluster() {
 fn the_check_accepts_a_single_node_and_moves_from_a_disabled_group() {
     let mut cluster = TestCluster::new(1, 4, ClusterConfig::standalone(4));
     cluster.start(&[1]);
-    cluster.start_clients(ClientLoad::new(600, &[1]));
+    cluster.start_clients(ClientLoad::background(&[1]));
     cluster.wait_rounds(1);
     cluster.disable(2);
     cluster.wait_rounds(1);
@@ -151,5 +151,6 @@ fn the_check_accepts_a_single_node_and_moves_from_a_disabled_group() {
     cluster.wait_rounds(1);
     let report = cluster.check();
     report.assert_no_violation();
-    assert!(report.moves > 100, "group 2's keys moved: {report}");
+    let least = ClientLoad::background_keys() as usize / 6;
+    assert!(report.moves > least, "group 2's keys moved: {report}");
 }

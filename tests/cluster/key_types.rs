@@ -71,7 +71,10 @@ fn optional_headers_and_the_idle_timeout_of_a_client_work_on_every_node() {
     let mut traffic = Traffic::new();
     let controls = ALL.map(|node| {
         let (group, data) = cluster.open(0, node);
-        traffic.spawn(move || client::exchange(&data, b"data").unwrap());
+        traffic.spawn(move || {
+            client::exchange(&data, b"data").unwrap();
+            crate::support::traffic::rest();
+        });
         let header = format!("PROXY TCP4 {} 192.0.2.1 4000 21\r\n", network::client(0));
         assert_eq!(
             server_after(&cluster, 9, node, header.as_bytes()),

@@ -31,19 +31,19 @@ fn change_peers(cluster: &mut TestCluster, nodes: &[usize]) {
 fn a_cluster_grows_from_one_node_to_five_and_shrinks_to_three() {
     let mut cluster = TestCluster::new(5, 4, ClusterConfig::new(&[1], 4));
     cluster.start(&[1]);
-    cluster.ask_all_keys(ClientLoad::new(300, &[1]));
-    cluster.start_clients(ClientLoad::new(300, &[1]));
+    cluster.ask_all_keys(ClientLoad::background(&[1]));
+    cluster.start_clients(ClientLoad::background(&[1]));
     change_peers(&mut cluster, &[1, 2, 3]);
     cluster.stop_clients();
-    cluster.start_clients(ClientLoad::new(300, &[1, 2, 3]));
+    cluster.start_clients(ClientLoad::background(&[1, 2, 3]));
     cluster.wait_rounds(0);
     change_peers(&mut cluster, &[1, 2, 3, 4, 5]);
     cluster.stop_clients();
-    cluster.start_clients(ClientLoad::new(300, &[1, 2, 3, 4, 5]));
+    cluster.start_clients(ClientLoad::background(&[1, 2, 3, 4, 5]));
     cluster.wait_rounds(0);
     cluster.stop_clients();
     // The first nodes leave.
-    cluster.start_clients(ClientLoad::new(300, &[3, 4, 5]));
+    cluster.start_clients(ClientLoad::background(&[3, 4, 5]));
     change_peers(&mut cluster, &[3, 4, 5]);
     cluster.node_mut(1).stop();
     cluster.node_mut(2).stop();
@@ -56,14 +56,14 @@ fn a_cluster_grows_from_one_node_to_five_and_shrinks_to_three() {
 fn a_dead_node_is_replaced_by_another_machine() {
     let mut cluster = TestCluster::new(4, 4, ClusterConfig::new(&[1, 2, 3], 4));
     cluster.start(&[1, 2, 3]);
-    cluster.ask_all_keys(ClientLoad::new(300, &[1, 2, 3]));
-    cluster.start_clients(ClientLoad::new(300, &[1, 2]));
+    cluster.ask_all_keys(ClientLoad::background(&[1, 2, 3]));
+    cluster.start_clients(ClientLoad::background(&[1, 2]));
     cluster.kill(&[3]);
     cluster.wait_served();
     change_peers(&mut cluster, &[1, 2, 4]);
     cluster.wait_rounds(0);
     cluster.stop_clients();
-    cluster.start_clients(ClientLoad::new(300, &[1, 2, 4]));
+    cluster.start_clients(ClientLoad::background(&[1, 2, 4]));
     cluster.wait_rounds(1);
     // The new node can replace any other.
     let leader = cluster.leader();
@@ -130,7 +130,7 @@ fn a_node_finds_its_peer_entry_by_an_environment_variable() {
     let mut cluster = TestCluster::new(3, 4, config);
     cluster.node_mut(3).env("TCPFFEE_MAC_ADDRESS", OWN);
     cluster.start(&all);
-    cluster.ask_all_keys(ClientLoad::new(200, &all));
+    cluster.ask_all_keys(ClientLoad::background(&all));
     cluster.assert_one_group_per_key();
 }
 

@@ -12,6 +12,7 @@ const TIMEOUT: Duration = Duration::from_secs(15);
 fn nodes_without_a_leader_assign_a_new_key_to_the_same_group() {
     let all = [1, 2, 3, 4, 5];
     let config = ClusterConfig::new(&all, 4)
+        .set("expiration", 600)
         .set("no_quorum", "assign")
         .set("no_quorum_after", 1);
     let mut cluster = TestCluster::started_with(config, 5);

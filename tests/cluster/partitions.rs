@@ -14,8 +14,8 @@ fn started(nodes: &[usize]) -> TestCluster {
     TestCluster::started_with(config, nodes.len())
 }
 
-fn load(keys: u32, nodes: &[usize]) -> ClientLoad {
-    let mut load = ClientLoad::new(keys, nodes);
+fn load(nodes: &[usize]) -> ClientLoad {
+    let mut load = ClientLoad::background(nodes);
     load.timeout = Duration::from_secs(4);
     load
 }
@@ -24,7 +24,7 @@ fn load(keys: u32, nodes: &[usize]) -> ClientLoad {
 #[ignore = "takes long, needs root"]
 fn a_leader_that_is_cut_off_sends_no_key_to_another_group() {
     let mut cluster = started(&ALL);
-    cluster.start_clients(load(500, &ALL));
+    cluster.start_clients(load(&ALL));
     cluster.wait_rounds(0);
     for _ in 0..2 {
         let leader = cluster.leader();
@@ -66,7 +66,7 @@ fn a_node_that_is_cut_off_becomes_unhealthy_and_refuses_clients() {
 #[ignore = "takes long, needs root"]
 fn one_way_cuts_send_no_key_to_another_group() {
     let mut cluster = started(&ALL);
-    cluster.start_clients(load(500, &ALL));
+    cluster.start_clients(load(&ALL));
     cluster.wait_rounds(0);
     let (leader, follower) = (cluster.leader(), cluster.follower());
     // First nothing from the leader arrives at the follower, then the other way round.
@@ -100,7 +100,7 @@ fn one_way_cuts_send_no_key_to_another_group() {
 fn five_nodes_in_two_parts_send_no_key_to_another_group() {
     let all = [1, 2, 3, 4, 5];
     let mut cluster = started(&all);
-    cluster.start_clients(load(500, &all));
+    cluster.start_clients(load(&all));
     cluster.wait_rounds(0);
     let (leader, follower) = (cluster.leader(), cluster.follower());
     cluster.cut_off(&[leader, follower]);

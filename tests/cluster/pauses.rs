@@ -23,7 +23,7 @@ const APPLIER: &str = "raft apply stic";
 #[ignore = "takes long, needs root"]
 fn a_leader_that_wakes_from_a_pause_sends_no_key_to_another_group() {
     let mut cluster = TestCluster::started(3);
-    cluster.start_clients(ClientLoad::new(500, &ALL));
+    cluster.start_clients(ClientLoad::background(&ALL));
     cluster.wait_rounds(0);
     for _ in 0..2 {
         let leader = cluster.leader();
@@ -38,7 +38,7 @@ fn a_leader_that_wakes_from_a_pause_sends_no_key_to_another_group() {
 #[ignore = "takes long, needs root"]
 fn a_follower_that_wakes_does_not_use_a_group_that_was_disabled_meanwhile() {
     let mut cluster = TestCluster::started(3);
-    cluster.start_clients(ClientLoad::new(500, &ALL));
+    cluster.start_clients(ClientLoad::background(&ALL));
     cluster.wait_rounds(0);
     let follower = cluster.follower();
     cluster.timeline.fault_begins(follower);

@@ -120,11 +120,11 @@ fn length(everyday: u64) -> Duration {
     Duration::from_secs(seconds.unwrap_or(everyday))
 }
 
-fn random_faults(nodes: usize, keys: u32, expiration: u32, everyday: u64) {
+fn random_faults(nodes: usize, expiration: u32, everyday: u64) {
     let numbers: Vec<usize> = (1..=nodes).collect();
     let config = ClusterConfig::new(&numbers, 4).set("expiration", expiration);
     let mut cluster = TestCluster::started_with(config, nodes);
-    let mut load = ClientLoad::new(keys, &numbers);
+    let mut load = ClientLoad::background(&numbers);
     load.timeout = Duration::from_secs(5);
     cluster.start_clients(load);
     let length = length(everyday);
@@ -138,17 +138,17 @@ fn random_faults(nodes: usize, keys: u32, expiration: u32, everyday: u64) {
 #[test]
 #[ignore = "takes long, needs root"]
 fn random_faults_with_three_nodes_sends_no_key_to_another_group() {
-    random_faults(3, 1_000, 30, 12);
+    random_faults(3, 30, 12);
 }
 
 #[test]
 #[ignore = "takes long, needs root"]
 fn random_faults_with_five_nodes_sends_no_key_to_another_group() {
-    random_faults(5, 600, 30, 12);
+    random_faults(5, 30, 12);
 }
 
 #[test]
 #[ignore = "takes long, needs root"]
 fn random_faults_with_keys_that_expire_sends_no_key_to_another_group() {
-    random_faults(3, 600, 4, 12);
+    random_faults(3, 4, 12);
 }

@@ -9,7 +9,7 @@ const ALL: [usize; 3] = [1, 2, 3];
 #[ignore = "takes long, needs root"]
 fn keys_of_a_disabled_group_move_once() {
     let mut cluster = TestCluster::started(3);
-    cluster.start_clients(ClientLoad::new(500, &ALL));
+    cluster.start_clients(ClientLoad::background(&ALL));
     cluster.wait_rounds(0);
     cluster.drain(0, true);
     cluster.wait_rounds(0);
@@ -27,14 +27,15 @@ fn keys_of_a_disabled_group_move_once() {
     cluster.wait_rounds(0);
     let report = cluster.check();
     report.assert_no_violation();
-    assert!(report.moves > 100, "keys of two groups moved: {report}");
+    let least = ClientLoad::background_keys() as usize / 5;
+    assert!(report.moves > least, "keys of two groups moved: {report}");
 }
 
 #[test]
 #[ignore = "takes long, needs root"]
 fn a_group_disabled_on_one_node_is_disabled_on_all() {
     let mut cluster = TestCluster::started(3);
-    cluster.start_clients(ClientLoad::new(500, &ALL));
+    cluster.start_clients(ClientLoad::background(&ALL));
     cluster.wait_rounds(0);
     cluster.timeline.outage_begins(3);
     let usual = cluster.config.clone();
@@ -47,7 +48,8 @@ fn a_group_disabled_on_one_node_is_disabled_on_all() {
     cluster.wait_rounds(0);
     let report = cluster.check();
     report.assert_no_violation();
-    assert!(report.moves > 50, "keys of a group moved: {report}");
+    let least = ClientLoad::background_keys() as usize / 10;
+    assert!(report.moves > least, "keys of a group moved: {report}");
 }
 
 #[test]
@@ -60,14 +62,14 @@ fn a_new_group_gets_keys_when_all_nodes_have_it() {
         .with(|settings| settings.without_group(3));
     cluster.timeline.outage_begins(3);
     cluster.reload(&fewer, &ALL);
-    cluster.start_clients(ClientLoad::new(500, &ALL));
+    cluster.start_clients(ClientLoad::background(&ALL));
     cluster.wait_rounds(0);
     let more = fewer
         .group_set(3, "portmap", network::server(3).to_string())
         .group_set(3, "weight", 5)
         .group_set(0, "weight", 2);
     cluster.reload(&more, &[1, 2]);
-    let mut new_clients = ClientLoad::new(500, &ALL);
+    let mut new_clients = ClientLoad::background(&ALL);
     new_clients.first_key = 10_000;
     cluster.stop_clients();
     let early = cluster.ask_all_keys(new_clients.clone());
@@ -84,10 +86,10 @@ fn a_new_group_gets_keys_when_all_nodes_have_it() {
     let taken = late
         .iter()
         .filter(|answer| answer.outcome == Outcome::Group(3));
-    assert!(taken.count() > 100, "group 3 has the greatest weight");
+    let least = ClientLoad::background_keys() as usize / 5;
+    assert!(taken.count() > least, "group 3 has the greatest weight");
     // It is removed in the same way.
-    let all: ClientLoad = ClientLoad::new(500, &ALL);
-    cluster.start_clients(all);
+    cluster.start_clients(ClientLoad::background(&ALL));
     cluster.timeline.outage_begins(3);
     let without = more.with(|settings| settings.without_group(3));
     for node in ALL {
@@ -103,7 +105,7 @@ fn a_new_group_gets_keys_when_all_nodes_have_it() {
 fn expiration_may_differ_between_nodes_for_a_while() {
     let mut cluster = TestCluster::started(3);
     cluster.note_expiration(std::time::Duration::from_secs(20));
-    cluster.start_clients(ClientLoad::new(500, &ALL));
+    cluster.start_clients(ClientLoad::background(&ALL));
     cluster.wait_rounds(0);
     let shorter = cluster.config.clone().set("expiration", 20);
     for node in ALL {

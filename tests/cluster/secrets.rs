@@ -34,7 +34,7 @@ fn the_secret_can_be_changed_while_clients_are_served() {
         cluster.node_mut(node).launch(&config);
     }
     cluster.wait_healthy(&ALL);
-    cluster.start_clients(ClientLoad::new(300, &ALL));
+    cluster.start_clients(ClientLoad::background(&ALL));
     cluster.wait_rounds(0);
     // Accept both, then use the new one, then remove the old one.
     for secrets in [&[OLD, NEW][..], &[NEW, OLD], &[NEW]] {

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use crate::support::cluster::{ClientLoad, ClusterConfig, TestCluster};
-use crate::support::{Traffic, client, eventually, scaled};
+use crate::support::traffic::{Traffic, rest};
+use crate::support::{client, eventually, scaled};
 
 const ALL: [usize; 3] = [1, 2, 3];
 
@@ -19,9 +20,12 @@ fn rolling_upgrades_under_load_refuse_nobody_and_cut_nothing() {
             cluster.open(1_001, node).1,
             crate::support::bulk::Pattern::new(node as u64),
         );
-        traffic.spawn(move || client::exchange(&stream, pattern.take(60_000)).unwrap());
+        traffic.spawn(move || {
+            client::exchange(&stream, pattern.take(60_000)).unwrap();
+            rest();
+        });
     }
-    let mut load = ClientLoad::new(300, &ALL);
+    let mut load = ClientLoad::background(&ALL);
     load.timeout = Duration::from_secs(20);
     cluster.start_clients(load);
     for node in ALL.repeat(scaled(2, 20)) {

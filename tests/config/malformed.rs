@@ -7,6 +7,7 @@ use proptest::prelude::*;
 use tcpffee::config::{self, Environment, Place};
 
 use crate::config::fixtures::load;
+use crate::support::scaled;
 
 const EXAMPLE: &str = include_str!("../../tcpffee.toml");
 
@@ -32,24 +33,23 @@ fn assert_has_result(text: &str) {
     }
 }
 
-/// Long enough for a busy machine.
-const TIMEOUT: Duration = Duration::from_secs(180);
+/// The places at which the example file is damaged: every 23rd character, or all in a long run.
+fn places() -> impl Iterator<Item = (usize, char)> {
+    EXAMPLE.char_indices().step_by(scaled(23, 1))
+}
 
 #[test]
-#[ignore = "takes long"]
 fn a_truncated_file_never_panics() {
-    for at in (0..EXAMPLE.len()).filter(|at| EXAMPLE.is_char_boundary(*at)) {
+    for (at, _) in places() {
         assert_has_result(&EXAMPLE[..at]);
     }
 }
 
 #[test]
-#[ignore = "takes long"]
-fn a_file_without_any_one_byte_never_panics() {
-    for at in 0..EXAMPLE.len() - 1 {
-        if EXAMPLE.is_char_boundary(at) && EXAMPLE.is_char_boundary(at + 1) {
-            assert_has_result(&format!("{}{}", &EXAMPLE[..at], &EXAMPLE[at + 1..]));
-        }
+fn a_file_without_any_one_character_never_panics() {
+    for (at, removed) in places() {
+        let rest = &EXAMPLE[at + removed.len_utf8()..];
+        assert_has_result(&format!("{}{rest}", &EXAMPLE[..at]));
     }
 }
 
@@ -74,7 +74,7 @@ fn deep_nesting_never_panics() {
 #[ignore = "takes long"]
 fn large_files_are_checked_in_time() {
     let start = Instant::now();
-    let full = config::MAX_FILE_BYTES as usize;
+    let full = config::MAX_FILE_BYTES as usize / scaled(8, 1);
     let numbered = |line: &dyn Fn(usize) -> String| {
         let mut text = String::new();
         for at in 0.. {
@@ -95,7 +95,8 @@ fn large_files_are_checked_in_time() {
     ] {
         assert_has_result(&text);
     }
-    assert!(start.elapsed() < TIMEOUT, "{:?}", start.elapsed());
+    let limit = Duration::from_secs(180) / scaled(8, 1);
+    assert!(start.elapsed() < limit, "{:?}", start.elapsed());
 }
 
 /// Pieces of a configuration, to put together in the wrong order.

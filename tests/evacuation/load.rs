@@ -10,10 +10,10 @@ use std::time::Duration;
 use super::{
     BOTH_ENDS, BOTH_ENDS_6, CLIENT_6, ECHO, Ends, ONE_SLOT, Scene, VIRTUAL, VIRTUAL_6, server_of,
 };
-use crate::support::Traffic;
 use crate::support::bulk::{self, Pattern};
 use crate::support::client::{self, StreamEnd};
 use crate::support::host::Host;
+use crate::support::traffic::{Traffic, rest};
 use crate::support::wait::{eventually, eventually_some};
 
 const PIECE: usize = 64 * 1024;
@@ -53,6 +53,7 @@ impl Load {
                         .is_err_and(|it| it.kind() != ErrorKind::TimedOut),
                     "{served:?}"
                 );
+                rest();
             });
             traffic
         });
@@ -104,6 +105,7 @@ impl Load {
                 while !is_over.load(Ordering::Relaxed) {
                     bulk::send_on(&from, &mut pattern, PIECE as u64).unwrap();
                     pieces.fetch_add(1, Ordering::Relaxed);
+                    rest();
                 }
                 from.shutdown(Shutdown::Write).unwrap();
                 assert_eq!(

@@ -31,7 +31,7 @@ fn go_round(scene: &Scene, load: Load, moves: usize) {
 #[ignore = "takes long, needs root"]
 fn connections_in_every_state_move_back_and_forth_in_a_pair() {
     let scene = Scene::new(2, "").start().with_keepalived(false);
-    go_round(&scene, Load::mixed(&scene, scene.near()), scaled(6, 20));
+    go_round(&scene, Load::mixed(&scene, scene.near()), scaled(4, 20));
 }
 
 #[test]
@@ -39,7 +39,7 @@ fn connections_in_every_state_move_back_and_forth_in_a_pair() {
 fn connections_with_delay_and_loss_move_around_three_nodes() {
     let scene = Scene::new(3, "").start().with_keepalived(false);
     let far = FarClient::new(&scene);
-    go_round(&scene, Load::mixed(&scene, far.place()), scaled(6, 20));
+    go_round(&scene, Load::mixed(&scene, far.place()), scaled(3, 20));
 }
 
 #[test]

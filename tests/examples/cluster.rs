@@ -102,8 +102,10 @@ impl Cluster {
                 others
                     .iter()
                     .for_each(|node| succeeds(node, "tcpffee stop"));
-                eventually("the node has lost its leader", || {
-                    !first.shell("tcpffee status").is_success
+                // The node may lead either Raft group for a moment longer.
+                eventually("both Raft groups have lost their leader", || {
+                    let leaders = "curl http://127.0.0.1:2340/api/v1/raft | jq -r '.stick_table.leader, .healthchecks.leader'";
+                    first.shell(leaders).text == "null\nnull\n"
                 });
                 console::run(first, text);
                 self.start(others);

@@ -149,6 +149,7 @@ fn environment(command: &mut Command) -> &mut Command {
     }
     let path = std::env::var("PATH").unwrap_or_default();
     command.env("PATH", format!("/run/bin:{path}"));
+    command.current_dir("/run"); // examples write files
     // The .curlrc there turns off the progress meter.
     command.env("HOME", "/run").env("LC_ALL", "C.UTF-8")
 }

@@ -21,6 +21,9 @@ const ATTEMPTS: usize = 3;
 
 /// Fails unless the checks keep their pace in one of the attempts.
 fn run(checks: usize, keys: &str, answers_http: bool, most_cpu: f64) {
+    let _turn = crate::wait_for_turn();
+    // This process also holds the servers' listeners.
+    tcpffee::proxy::raise_limit();
     let failures: Vec<String> = (0..ATTEMPTS)
         .map_while(|_| measure(checks, keys, answers_http, most_cpu).err())
         .collect();
@@ -128,15 +131,16 @@ fn read_request(mut stream: &TcpStream) {
     }
 }
 
-/// One measurement after the other, as they would disturb each other. Without optimisation an HTTP
-/// check takes five times as long as in a release build.
 #[test]
 #[ignore = "takes long"]
-fn checks_by_the_thousand_keep_their_pace_with_few_threads() {
-    let _turn = crate::wait_for_turn();
-    // This process also holds the servers' listeners.
-    tcpffee::proxy::raise_limit();
+fn a_thousand_tcp_checks_keep_their_pace_with_few_threads() {
     // With a header, as a server never sees a TCP check without one.
     run(1_000, "send_proxy = \"v2\"", false, 0.8);
+}
+
+/// Without optimisation, an HTTP check takes five times as long as in a release build.
+#[test]
+#[ignore = "takes long"]
+fn a_thousand_http_checks_keep_their_pace_with_few_threads() {
     run(1_000, "http_target = \"/\"", true, 1.6);
 }

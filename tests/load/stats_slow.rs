@@ -214,8 +214,7 @@ fn two_thousand_slow_clients_do_not_delay_others_or_the_proxy() {
     );
     // One thread is reserved for the health.
     assert_eq!(busy, 0, "of {}", times.len());
-    // There are about a hundred requests, so a higher percentile would be a single one.
-    assert!(percentile(&times, 90) < Duration::from_secs(1));
+    assert!(percentile(&times, 99) < Duration::from_secs(1));
     assert!(times[times.len() - 1] < Duration::from_secs(5));
     let bound = (percentile(&quiet, 99) * 10).max(Duration::from_millis(250));
     assert!(

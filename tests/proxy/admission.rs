@@ -12,7 +12,9 @@ use support::{Backend, Fleet, Proxy, client, eventually, http, netns, parallel};
 
 const PORT: u16 = 5280;
 /// Connections that one client makes one after the other.
-const MANY: u32 = 10_000;
+fn many() -> u32 {
+    support::scaled(1_000, 10_000)
+}
 
 /// Connections that ended for this reason before they had a group.
 fn refused(proxy: &Proxy, reason: &str) -> u64 {
@@ -70,14 +72,14 @@ fn only_allowed_clients_are_served_and_deny_overrides_allow() {
 }
 
 #[test]
-fn ten_thousand_denied_connections_are_counted_and_rarely_logged() {
+fn many_denied_connections_are_counted_and_rarely_logged() {
     let fleet = Fleet::new(1);
     let denied = fleet.block.client(0).to_string();
     let proxy = Proxy::start(&fleet.settings.clone().set("deny", denied));
     let before = proxy.settled_descriptors();
-    all_reset(&fleet, 0, MANY);
+    all_reset(&fleet, 0, many());
     eventually("all are counted", || {
-        refused(&proxy, "denied") == u64::from(MANY)
+        refused(&proxy, "denied") == u64::from(many())
     });
     let lines = told(&proxy, "its address is not allowed (it is in deny)");
     assert!((1..20).contains(&lines), "{lines} lines");
@@ -161,13 +163,13 @@ fn max_connections_per_client_holds_over_all_workers() {
 }
 
 #[test]
-fn ten_thousand_connections_beyond_the_limit_leave_nothing_behind() {
+fn many_connections_beyond_the_limit_leave_nothing_behind() {
     let fleet = Fleet::new(1);
     let proxy = Proxy::start(&fleet.settings.clone().set("max_connections_per_client", 2));
     let held = open(&fleet, 0, 2);
-    all_reset(&fleet, 0, MANY);
+    all_reset(&fleet, 0, many());
     eventually("all are counted", || {
-        refused(&proxy, "client_connections") == u64::from(MANY)
+        refused(&proxy, "client_connections") == u64::from(many())
     });
     let lines = told(&proxy, "reached max_connections_per_client");
     assert!((1..20).contains(&lines), "{lines} lines");
@@ -180,11 +182,10 @@ fn ten_thousand_connections_beyond_the_limit_leave_nothing_behind() {
 }
 
 #[test]
-#[ignore = "takes long"]
-fn ten_thousand_connections_one_at_a_time_are_within_the_limit() {
+fn many_connections_one_at_a_time_are_within_the_limit() {
     let fleet = Fleet::new(1);
     let proxy = Proxy::start(&fleet.settings.clone().set("max_connections_per_client", 1));
-    for _ in 0..MANY {
+    for _ in 0..many() {
         assert_eq!(fleet.served_by(0, PORT), "g0");
     }
     assert_eq!(refused(&proxy, "client_connections"), 0);
@@ -219,14 +220,14 @@ fn a_client_that_connects_too_fast_is_reset_until_the_rate_allows_it() {
 }
 
 #[test]
-fn ten_thousand_fast_connections_are_accepted_at_the_rate() {
+fn many_fast_connections_are_accepted_at_the_rate() {
     const RATE: f64 = 50.0;
     let fleet = Fleet::new(1);
     let settings = fleet.settings.clone();
     let settings = settings.set("max_new_connections_per_second_per_client", RATE);
     let proxy = Proxy::start(&settings);
     let begun = Instant::now();
-    let served = (0..MANY).filter(|_| fleet.ask(0, PORT).is_ok()).count();
+    let served = (0..many()).filter(|_| fleet.ask(0, PORT).is_ok()).count();
     let share = begun.elapsed().as_secs_f64() * RATE;
     // The connections of one second at once, and then the rate for as long as it took.
     let most = RATE + share + 2.0;
@@ -235,13 +236,14 @@ fn ten_thousand_fast_connections_are_accepted_at_the_rate() {
         "{served} of {most}"
     );
     eventually("all others are counted", || {
-        refused(&proxy, "client_rate") == u64::from(MANY) - served as u64
+        refused(&proxy, "client_rate") == u64::from(many()) - served as u64
     });
     let lines = told(&proxy, "reached max_new_connections_per_second_per_client");
     assert!((1..20).contains(&lines), "{lines} lines");
 }
 
 #[test]
+#[ignore = "takes long"]
 fn the_rate_holds_over_all_workers() {
     const RATE: u32 = 1_000;
     let fleet = Fleet::new(1);
@@ -293,6 +295,7 @@ fn connections_refused_for_their_rate_do_not_count_as_connections() {
 }
 
 #[test]
+#[ignore = "takes long"]
 fn clients_whose_rate_is_forgotten_early_are_counted() {
     // With three clients per set of eight buckets, some sets get more than eight.
     const CLIENTS: u32 = 24_000;

@@ -54,7 +54,6 @@ fn a_truncated_file_is_refused_or_valid_but_never_crashes() {
 }
 
 #[test]
-#[ignore = "takes long"]
 fn ten_megabytes_are_refused_quickly() {
     let fleet = Fleet::new(1);
     let sound = fleet.settings.text();

@@ -26,7 +26,10 @@ fn a_silent_connection_stays_while_its_client_moves_data_elsewhere() {
     let mut traffic = Traffic::new();
     traffic.long(fleet.block.client(0), fleet.listener(PORT + 1));
     let media = UdpClient::new(fleet.block.client(1), fleet.listener(PORT));
-    traffic.spawn(move || drop(media.ask()));
+    traffic.spawn(move || {
+        media.ask();
+        crate::support::traffic::rest();
+    });
     assert_eq!(client::drain(&greet(0)).1, StreamEnd::Reset, "by default");
 
     proxy.reload_ok(&settings.set("idle_timeout_scope", "client"));

@@ -175,6 +175,7 @@ fn max_buffered_bytes_limits_memory_and_loses_nothing() {
 }
 
 #[test]
+#[ignore = "takes long"]
 fn an_unread_standard_error_does_not_slow_traffic_down() {
     let fleet = Fleet::new(2);
     let mut proxy = Proxy::builder(&fleet.settings).unread_stderr().start();

@@ -13,7 +13,9 @@ use support::{Backend, Fleet, Proxy, Settings, client, eventually, http, netns, 
 
 const PORT: u16 = 5280;
 /// Connections that one client makes one after the other.
-const MANY: u32 = 10_000;
+fn many() -> u32 {
+    support::scaled(1_000, 10_000)
+}
 /// The size of a group's queue.
 const MAX_QUEUED: u32 = 1_024;
 
@@ -339,11 +341,11 @@ fn a_client_that_leaves_is_removed_from_the_queue() {
 }
 
 #[test]
-fn ten_thousand_clients_that_leave_the_queue_leave_nothing_behind() {
+fn many_clients_that_leave_the_queue_leave_nothing_behind() {
     let fleet = Fleet::new(1);
     let proxy = Proxy::start(&bounded(&fleet, 1).set("queue_timeout", 60));
     let stays = held(&fleet, 0);
-    for client in 0..MANY {
+    for client in 0..many() {
         client::reset(waiting(&fleet, client % 50));
     }
     eventually_queued(&proxy, 0);
@@ -356,11 +358,10 @@ fn ten_thousand_clients_that_leave_the_queue_leave_nothing_behind() {
 }
 
 #[test]
-#[ignore = "takes long"]
-fn ten_thousand_connections_one_at_a_time_need_no_queue() {
+fn many_connections_one_at_a_time_need_no_queue() {
     let fleet = Fleet::new(1);
     let proxy = Proxy::start(&bounded(&fleet, 1).set("queue_timeout", 60));
-    for client in 0..MANY {
+    for client in 0..many() {
         assert_eq!(fleet.served_by(client % 50, PORT), "g0");
     }
     assert_eq!(queued(&proxy), 0);
@@ -370,7 +371,7 @@ fn ten_thousand_connections_one_at_a_time_need_no_queue() {
 fn a_crowd_is_served_through_few_slots_and_every_slot_is_released() {
     let fleet = Fleet::new(1);
     let proxy = Proxy::start(&bounded(&fleet, 3).set("queue_timeout", 60));
-    let served = parallel(16, 2_000, |client| fleet.served_by(client % 500, PORT));
+    let served = parallel(16, many(), |client| fleet.served_by(client % 500, PORT));
     assert!(served.iter().all(|name| name == "g0"));
     let all: Vec<TcpStream> = (0..3).map(|client| held(&fleet, client)).collect();
     let waits = waiting(&fleet, 9);

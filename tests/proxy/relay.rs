@@ -39,6 +39,7 @@ fn connect(block: &AddressBlock) -> TcpStream {
 }
 
 #[test]
+#[ignore = "takes long"]
 fn a_gigabyte_each_way_at_once_arrives_whole() {
     let (block, _backend, proxy) = bulk_scene();
     let size = scaled(1024 * MIB, 8 * 1024 * MIB);

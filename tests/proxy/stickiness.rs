@@ -15,10 +15,10 @@ use support::wait::holds_within;
 use support::{AddressBlock, Backend, Fleet, Proxy, Settings, parallel};
 
 #[test]
-fn two_thousand_clients_stick_on_every_port_through_a_drain_and_a_disable() {
+fn many_clients_stick_on_every_port_through_a_drain_and_a_disable() {
     let fleet = Fleet::new(3);
     let mut proxy = Proxy::start(&fleet.settings);
-    let clients = 2_000;
+    let clients = support::scaled(300, 2_000);
     let before = parallel(8, clients, |client| {
         let names = PORTS.map(|port| fleet.served_by(client, port));
         assert!(

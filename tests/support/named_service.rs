@@ -140,8 +140,8 @@ fn groups() -> MutexGuard<'static, Vec<Group>> {
 /// The file with its top level's service in a named one. `env`: the variables of the process, of which
 /// `TCPFFEE_KEY_TYPE` becomes the service's `key`. A file that is not TOML, or has services, stays.
 pub fn file(text: &str, env: &[(String, String)]) -> String {
-    let top = text.parse::<Table>().ok();
-    let Some(mut top) = top.filter(|top| is_on() && !top.contains_key("services")) else {
+    let top = is_on().then(|| text.parse::<Table>().ok()).flatten();
+    let Some(mut top) = top.filter(|top| !top.contains_key("services")) else {
         return text.to_owned();
     };
     let moved = MOVED_KEYS.iter().filter_map(|key| top.remove_entry(*key));

@@ -186,14 +186,15 @@ impl Builder {
             true => (Log::default(), Some(stderr)),
             false => (Log::read_from(stderr), None),
         };
+        let settings = settings_of(&self.text);
         Proxy {
             pid: child.id(),
             log,
             state: self.state,
             env: self.env,
             descriptors: self.descriptors,
-            listeners: listeners_of(&self.text),
-            statistics: statistics_of(&self.text),
+            listeners: listeners_of(&settings),
+            statistics: statistics_of(&settings),
             unread,
             exited: None,
         }
@@ -249,11 +250,16 @@ fn environment(command: &mut Command, state: &ProxyFiles) {
         .env("RUST_LOG", "info,tcpffee::session=info");
 }
 
+/// Parses a configuration file. Returns an empty table if the file is not TOML, or so large that the
+/// program refuses it unread.
+fn settings_of(text: &str) -> toml::Table {
+    const MAX_FILE_BYTES: usize = 4 << 20;
+    let parsed = (text.len() <= MAX_FILE_BYTES).then(|| text.parse().ok());
+    parsed.flatten().unwrap_or_default()
+}
+
 /// The listeners of a configuration (only numbers in `ports`).
-fn listeners_of(text: &str) -> Vec<SocketAddr> {
-    let Ok(table) = text.parse::<toml::Table>() else {
-        return Vec::new();
-    };
+fn listeners_of(table: &toml::Table) -> Vec<SocketAddr> {
     let list = |key: &str| -> Vec<toml::Value> {
         match table.get(key) {
             Some(toml::Value::Array(values)) => values.clone(),
@@ -277,8 +283,7 @@ fn listeners_of(text: &str) -> Vec<SocketAddr> {
 }
 
 /// The statistics socket of a configuration.
-fn statistics_of(text: &str) -> Option<SocketAddr> {
-    let table = text.parse::<toml::Table>().ok()?;
+fn statistics_of(table: &toml::Table) -> Option<SocketAddr> {
     table.get("stats_bind_socket")?.as_str()?.parse().ok()
 }
 
@@ -460,7 +465,7 @@ impl Proxy {
 
     /// Writes a configuration to the file, without a reload.
     pub fn write_config(&mut self, text: &str) {
-        self.listeners = listeners_of(text);
+        self.listeners = listeners_of(&settings_of(text));
         self.state.write_config(text, &self.env);
     }
 

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use super::client;
+use super::{client, scaled};
 
 /// Threads that use the proxy until [`Traffic::finish`].
 #[derive(Debug, Default)]
@@ -29,6 +29,7 @@ impl Traffic {
         let (name, stream) = client::greet(from, to).expect("a long connection can be made");
         self.spawn(move || {
             client::exchange(&stream, &[42; 700]).expect("a long connection is not cut");
+            rest();
         });
         name
     }
@@ -95,6 +96,12 @@ impl Drop for Traffic {
     fn drop(&mut self) {
         self.stop.store(true, Ordering::Relaxed);
     }
+}
+
+/// Pauses a client that repeats a step, which leaves processor time for other tests. Does nothing in a
+/// long run.
+pub fn rest() {
+    std::thread::sleep(Duration::from_millis(scaled(4, 0)));
 }
 
 /// Measures round trips of a connection while `busy` returns true, at least `least` of them.

@@ -5,6 +5,9 @@ use std::time::{Duration, Instant};
 /// How long a test waits for something that should happen soon. Long, because machines may be busy.
 pub const PATIENCE: Duration = Duration::from_secs(60);
 
+const SHORTEST_PAUSE: Duration = Duration::from_millis(5);
+const LONGEST_PAUSE: Duration = Duration::from_millis(50);
+
 /// Polls until `condition` holds; panics after [`PATIENCE`].
 pub fn eventually(what: &str, condition: impl FnMut() -> bool) {
     eventually_within(PATIENCE, what, condition);
@@ -18,17 +21,19 @@ pub fn eventually_within(limit: Duration, what: &str, condition: impl FnMut() ->
     );
 }
 
-/// Polls until `condition` holds. False: it did not within `limit`.
+/// Polls until `condition` holds. Returns false if it did not hold within `limit`. The pauses grow with
+/// the time waited, because many conditions start a program or ask a server.
 pub fn holds_within(limit: Duration, mut condition: impl FnMut() -> bool) -> bool {
-    let deadline = Instant::now() + limit;
+    let begun = Instant::now();
     loop {
         if condition() {
             return true;
         }
-        if Instant::now() >= deadline {
+        let waited = begun.elapsed();
+        if waited >= limit {
             return false;
         }
-        std::thread::sleep(Duration::from_millis(5));
+        std::thread::sleep((waited / 20).clamp(SHORTEST_PAUSE, LONGEST_PAUSE));
     }
 }
 

@@ -34,7 +34,7 @@ fn stream_until(stream: &TcpStream, seed: u64, is_over: &AtomicBool) {
 }
 
 #[test]
-fn twenty_upgrades_under_load_lose_no_byte_and_move_no_client() {
+fn upgrades_under_load_lose_no_byte_and_move_no_client() {
     static IS_OVER: AtomicBool = AtomicBool::new(false);
     const DOWNLOAD: u16 = 5283;
     let fleet = Fleet::new(3);
@@ -98,7 +98,7 @@ fn twenty_upgrades_under_load_lose_no_byte_and_move_no_client() {
         });
     }
 
-    for program in [&*other_build, binary()].repeat(10) {
+    for program in [&*other_build, binary()].repeat(crate::support::scaled(2, 10)) {
         let before = traffic.exchanges();
         eventually("clients are served", || traffic.exchanges() > before + 100);
         proxy.state().install(program);

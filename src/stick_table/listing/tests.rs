@@ -146,6 +146,7 @@ fn the_last_entry_of_each_group_is_found_or_nothing_is_reported() {
 /// machine, so they are only printed. The goals are 10 ms for a page and 1 ms for one lock of a
 /// shard.
 #[test]
+#[ignore = "takes long"]
 fn a_page_of_a_table_of_a_million_entries_looks_at_a_bounded_part_of_it() {
     // The most sticks of one address that are listed without scanning the shard.
     const SLICES: u32 = SLOTS_PER_LOCK as u32 - 1;

@@ -60,6 +60,7 @@ fn change(file: &File, id: u32, what: u8, second: u64) {
 
 proptest! {
     #[test]
+    #[ignore = "takes long"]
     fn it_chooses_as_the_comparison_of_all_groups(
         kinds in kinds(),
         rule in select(RULES),

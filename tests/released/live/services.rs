@@ -153,9 +153,9 @@ impl Scene {
         })
     }
 
-    /// Adds three clients to each service.
+    /// Adds four clients to each service.
     fn add_clients(&mut self, address: Ipv4Addr) {
-        for port in PORTS.repeat(3) {
+        for port in PORTS.repeat(4) {
             let key = u32::try_from(self.clients.len()).unwrap();
             let open = self.open(key, (address, port).into());
             self.clients.push(Client { key, port, open });
@@ -168,7 +168,7 @@ impl Scene {
             let mut busy = self.open(1_000, (address, port).into());
             traffic.spawn(move || {
                 step(&mut busy);
-                std::thread::sleep(Duration::from_millis(100));
+                std::thread::sleep(Duration::from_millis(20));
             });
         }
     }

@@ -10,6 +10,7 @@ use super::burst::{Connection, burst};
 use super::config::PORTS;
 use super::{ConnectionResult, Random, Timeline, network};
 use crate::host::Host;
+use crate::scaled;
 
 /// What the clients do.
 #[derive(Clone, Debug)]
@@ -42,6 +43,21 @@ impl ClientLoad {
             held_one_in: 40,
             pause: Duration::from_millis(10),
         }
+    }
+
+    /// Clients that keep connecting to these nodes while a test causes faults. In an everyday run, a
+    /// round of all clients takes about a second, and leaves processor time for other tests.
+    pub fn background(nodes: &[usize]) -> ClientLoad {
+        ClientLoad {
+            threads: scaled(6, 12),
+            pause: Duration::from_millis(scaled(50, 10)),
+            ..ClientLoad::new(ClientLoad::background_keys(), nodes)
+        }
+    }
+
+    /// The number of clients in [`ClientLoad::background`].
+    pub fn background_keys() -> u32 {
+        scaled(120, 1_000)
     }
 }
 

@@ -183,15 +183,14 @@ fn without_room_to_buffer_everything_arrives_and_nothing_is_buffered() {
 }
 
 #[test]
-#[ignore = "takes long"]
 fn a_receiver_that_accepts_nothing_stops_the_reading_and_its_reset_empties_the_buffer() {
     for mode in MODES {
         let mut rig = Rig::new(mode, 1 << 30);
         let mut sender = rig.sender.try_clone().expect("clone");
+        let sent = pattern(64 << 10);
         let sending = std::thread::spawn(move || {
-            // Ignore the result: the write fails when the test drops the proxy's end of the
-            // connection.
-            let _ = sender.write_all(&pattern(64 << 20));
+            // The write fails when the test drops the proxy's end of the connection.
+            while sender.write_all(&sent).is_ok() {}
         });
         let deadline = Instant::now() + Duration::from_secs(20);
         let mut still = 0;

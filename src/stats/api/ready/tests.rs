@@ -164,6 +164,7 @@ fn a_node_is_ready_again_soon_after_the_better_one_has_failed() {
 }
 
 #[test]
+#[ignore = "takes long"]
 fn if_any_node_can_serve_such_a_node_is_ready_and_shared_trouble_counts_for_none() {
     let others = [Older, WithoutVotes, Assigns, Refuses, Waits, Stops, Silent];
     let mut kinds: Vec<Node> = (0..1 << GROUPS).map(|bits| (Serves, bits)).collect();

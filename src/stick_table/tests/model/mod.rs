@@ -138,6 +138,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 300, ..ProptestConfig::default() })]
 
     #[test]
+    #[ignore = "takes long"]
     fn random_histories_match_the_model(history in vec(op(), 1..200)) {
         let mut world = World::new();
         for op in history {

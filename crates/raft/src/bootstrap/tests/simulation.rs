@@ -44,6 +44,7 @@ fn stored_clusters(world: &World) -> Vec<Option<ClusterId>> {
 }
 
 #[test]
+#[ignore = "takes long"]
 fn without_wiped_disks_all_nodes_join_one_cluster() {
     let run = |world: &mut World| {
         for _ in 0..300 {
@@ -124,6 +125,7 @@ fn the_only_table_becomes_the_table_of_the_cluster_despite_all_faults() {
 }
 
 #[test]
+#[ignore = "takes long"]
 fn two_tables_never_become_a_cluster_automatically() {
     let run = |world: &mut World| {
         for _ in 0..200 {

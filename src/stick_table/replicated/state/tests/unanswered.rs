@@ -238,6 +238,7 @@ fn under_a_lower_limit_each_first_answer_evicts_one_client() {
 }
 
 #[test]
+#[ignore = "takes long"]
 fn without_idle_checks_a_flood_is_stopped_and_connections_are_not() {
     let mut log = small(10, StickTableFull::Refuse);
     log.visit(1);

@@ -101,6 +101,7 @@ fn entries_survive_a_stop_and_a_crash() {
 }
 
 #[test]
+#[ignore = "takes long"]
 fn nothing_is_lost_while_saves_run_under_traffic() {
     let folder = tempfile::tempdir().unwrap();
     let path = sticks_path(&folder);
