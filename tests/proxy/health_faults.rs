@@ -183,19 +183,18 @@ fn a_check_edited_during_a_fall_starts_to_count_again() {
         let keys = format!("interval = 0.3\ntimeout = 0.3\nfall = {fall}\nrise = 2");
         fleet.settings.clone().check(0, &http(&keys))
     };
-    let builder = Proxy::builder(&slow(4)).env("RUST_LOG", "info,tcpffee::health=debug");
+    let builder = Proxy::builder(&slow(100)).env("RUST_LOG", "info,tcpffee::health=debug");
     let mut proxy = builder.start();
     ward.set_well(false);
-    let failures = |proxy: &Proxy| proxy.log.text().matches("failed in ").count();
-    eventually("two of four failures", || failures(&proxy) == 2);
+    let failures = |text: &str| text.matches("failed in ").count();
+    eventually("two failures", || failures(&proxy.log.text()) >= 2);
     proxy.reload_ok(&slow(3));
     wait_change(&proxy, 0, 0, "Up -> Draining");
     let text = proxy.log.text();
-    let (before, after) = text.split_once("configuration reloaded").unwrap();
-    let failed = |text: &str| text.matches("failed in ").count();
-    assert!((2..=3).contains(&failed(before)), "{text}");
-    // A check that was running during the reload does not count.
-    assert!(failed(after) >= 3, "{text}");
+    // Count from the command on, because the edited check may fail before the reload is logged.
+    let (_, since_reload) = text.split_once("`reload` received").unwrap();
+    let (until_drained, _) = since_reload.split_once("Up -> Draining").unwrap();
+    assert!(failures(until_drained) >= 3, "{text}");
     // The group stays out until the new check has passed often enough.
     proxy.reload_ok(&slow(2));
     assert_eq!(changes(&proxy, 0), ["Up -> Draining"]);
