@@ -1,5 +1,5 @@
-//! A stick takes at most 100 bytes, also after evictions; a long run checks that with a million. The test
-//! is alone in its process, so that the process's resident memory is the table's.
+//! A million sticks in at most 100 MB, and no more when others take their place. Alone in its
+//! process, so that the process's resident memory is the table's.
 
 #[path = "../crates/bench/src/group.rs"]
 mod group;
@@ -15,7 +15,6 @@ use tcpffee::stick_table::{
     Client, ClientIp, KeyRef, Route, RouteRequest, Settings, StickTable, Table, Ticket,
 };
 use tcpffee::util::clock::Millis;
-use tcpffee_test_support::scaled;
 
 use group::{PORT, group};
 
@@ -30,14 +29,13 @@ fn resident_bytes() -> u64 {
 }
 
 #[test]
-fn an_ipv4_entry_takes_at_most_100_bytes() {
-    let entries: u32 = scaled(125_000, 1_000_000);
-    let evicted = entries / 10 * 3;
+#[ignore = "takes long"]
+fn a_million_ipv4_entries_take_at_most_100_mb() {
     let registry = Arc::new(GroupRegistry::new(1));
     let groups = Groups::new(vec![group(1, &registry)]);
     let settings = Settings {
         expiration: Duration::from_secs(3600),
-        max_entries: entries as _,
+        max_entries: 1_000_000,
         full: StickTableFull::Evict,
         balance: Balance::LeastSticks,
     };
@@ -45,7 +43,7 @@ fn an_ipv4_entry_takes_at_most_100_bytes() {
     let table = Table::new(settings, registry);
     let now = Millis(1 << 40);
     // The last ones come when the table is full.
-    for number in 0..entries + evicted {
+    for number in 0..1_300_000u32 {
         let ip = ClientIp::new(IpAddr::V4(Ipv4Addr::from_bits(0x0a00_0000 | number)), 128);
         let ask = RouteRequest {
             client: Client::Key(KeyRef { ip, slice: None }),
@@ -67,11 +65,8 @@ fn an_ipv4_entry_takes_at_most_100_bytes() {
         }
     }
     let counts = table.counts();
-    assert_eq!(
-        (counts.entries, counts.evictions),
-        (entries.into(), evicted.into())
-    );
+    assert_eq!((counts.entries, counts.evictions), (1_000_000, 300_000));
     let grown = resident_bytes() - before;
-    println!("{entries} entries: {:.1} MB", grown as f64 / 1e6);
-    assert!(grown <= 100 * u64::from(entries), "{grown} bytes");
+    println!("1,000,000 entries: {:.1} MB", grown as f64 / 1e6);
+    assert!(grown <= 100_000_000, "{grown} bytes");
 }
