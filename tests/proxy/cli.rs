@@ -156,7 +156,11 @@ impl OrdinaryUser {
         let open = |path: &Path| {
             std::fs::set_permissions(path, Permissions::from_mode(0o777)).unwrap();
         };
-        std::fs::copy(binary(), user.path("tcpffee")).unwrap();
+        // Let another process write the copy. A child that another test is starting would inherit
+        // this process's open file, and running the copy would fail with "Text file busy".
+        let mut copy = Command::new("cp");
+        copy.arg(binary()).arg(user.path("tcpffee"));
+        assert!(copy.status().unwrap().success());
         std::fs::write(user.path("my.toml"), settings.text()).unwrap();
         for path in [user.path("."), user.path("tcpffee"), user.path("my.toml")] {
             open(&path);
