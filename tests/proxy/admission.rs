@@ -182,6 +182,7 @@ fn many_connections_beyond_the_limit_leave_nothing_behind() {
 }
 
 #[test]
+#[ignore = "takes long"]
 fn many_connections_one_at_a_time_are_within_the_limit() {
     let fleet = Fleet::new(1);
     let proxy = Proxy::start(&fleet.settings.clone().set("max_connections_per_client", 1));

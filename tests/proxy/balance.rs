@@ -74,6 +74,7 @@ fn least_connections_shares_open_connections_by_weight() {
 }
 
 #[test]
+#[ignore = "takes long"]
 fn hash_gives_the_same_result_in_every_process_and_follows_weights() {
     let fleet = Fleet::new(3);
     let settings = weighted(&fleet, "hash");

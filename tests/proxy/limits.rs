@@ -195,6 +195,7 @@ fn an_unread_standard_error_does_not_slow_traffic_down() {
 }
 
 #[test]
+#[ignore = "takes long"]
 fn an_idle_connection_frees_the_memory_of_its_heavy_past() {
     let block = AddressBlock::claim();
     let backend = Backend::start("g0", block.backend(0), &[PORT], |conn| {

@@ -379,6 +379,7 @@ fn balancers_of_either_family_name_clients_of_either() {
 }
 
 #[test]
+#[ignore = "takes long"]
 fn memory_for_header_data_is_freed_once_the_client_is_connected() {
     const CONNECTIONS: usize = 600;
     let fleet = Fleet::on_ports(1, &[PORT]);

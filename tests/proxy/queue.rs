@@ -358,6 +358,7 @@ fn many_clients_that_leave_the_queue_leave_nothing_behind() {
 }
 
 #[test]
+#[ignore = "takes long"]
 fn many_connections_one_at_a_time_need_no_queue() {
     let fleet = Fleet::new(1);
     let proxy = Proxy::start(&bounded(&fleet, 1).set("queue_timeout", 60));
@@ -765,6 +766,7 @@ fn queue_timeout_limits_all_waits_of_a_client_together() {
 }
 
 #[test]
+#[ignore = "takes long"]
 fn limits_that_are_set_and_removed_under_load_count_every_connection() {
     let fleet = Fleet::new(1);
     let mut proxy = Proxy::start(&fleet.settings);

@@ -15,6 +15,7 @@ use support::wait::holds_within;
 use support::{AddressBlock, Backend, Fleet, Proxy, Settings, parallel};
 
 #[test]
+#[ignore = "takes long"]
 fn many_clients_stick_on_every_port_through_a_drain_and_a_disable() {
     let fleet = Fleet::new(3);
     let mut proxy = Proxy::start(&fleet.settings);

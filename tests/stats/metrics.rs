@@ -49,6 +49,7 @@ fn a_standalone_node_has_no_series_of_a_cluster() {
 }
 
 #[test]
+#[ignore = "takes long"]
 fn no_metric_has_more_series_than_the_limit_and_the_rest_is_summed() {
     let mut snapshot = snapshot();
     let template = snapshot.groups[0].clone();

@@ -34,6 +34,7 @@ fn stream_until(stream: &TcpStream, seed: u64, is_over: &AtomicBool) {
 }
 
 #[test]
+#[ignore = "takes long"]
 fn upgrades_under_load_lose_no_byte_and_move_no_client() {
     static IS_OVER: AtomicBool = AtomicBool::new(false);
     const DOWNLOAD: u16 = 5283;

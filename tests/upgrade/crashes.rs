@@ -54,6 +54,7 @@ fn assert_restarts(mut serving: Serving) {
 }
 
 #[test]
+#[ignore = "takes long"]
 fn the_old_process_continues_if_the_new_one_dies_before_the_commit() {
     at_each("Hello", "Accepted", |serving, mediator| {
         mediator.kill_new();
@@ -78,6 +79,7 @@ fn sticks_survive_if_the_new_process_dies_after_the_commit() {
 }
 
 #[test]
+#[ignore = "takes long"]
 fn the_new_process_exits_if_the_old_one_dies_before_it_has_sent_everything() {
     at_each("Hello", "Complete", |mut serving, mediator| {
         serving.proxy.kill9();

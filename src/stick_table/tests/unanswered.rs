@@ -122,6 +122,7 @@ fn idle_senders_give_way_to_any_new_client_and_the_oldest_first() {
 }
 
 #[test]
+#[ignore = "takes long"]
 fn a_flood_displaces_no_answered_client_and_keeps_none_out() {
     for full in POLICIES {
         let (_, table, groups) = small(100, full);

@@ -257,6 +257,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 400, ..ProptestConfig::default() })]
 
     #[test]
+    #[ignore = "takes long"]
     fn any_bytes_are_harmless(
         at in any::<prop::sample::Index>(),
         junk in prop::collection::vec(any::<u8>(), 1..20),

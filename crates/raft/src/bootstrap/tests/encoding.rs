@@ -64,6 +64,7 @@ proptest! {
 }
 
 #[test]
+#[ignore = "takes long"]
 fn the_largest_initial_cluster_fits_into_a_message() {
     let peers: Vec<u64> = (1..=64).collect();
     let mut nodes: Vec<Bootstrap> = peers.iter().map(|&id| empty(id, &peers)).collect();

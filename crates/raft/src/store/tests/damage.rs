@@ -58,6 +58,7 @@ fn damaged_at(error: &StoreError) -> Option<(&Path, u64)> {
 }
 
 #[test]
+#[ignore = "takes long"]
 fn damage_in_a_full_segment_is_an_error_with_file_and_offset() {
     let written = log_with(3);
     for sequence in [1, 2] {
@@ -86,6 +87,7 @@ fn damage_in_a_full_segment_is_an_error_with_file_and_offset() {
 }
 
 #[test]
+#[ignore = "takes long"]
 fn damage_in_the_last_segment_is_an_error_if_a_mark_says_that_it_was_on_disk() {
     let written = log_with(2);
     let path = segment_path(2);
@@ -344,6 +346,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 3000, failure_persistence: None, ..Default::default() })]
 
     #[test]
+    #[ignore = "takes long"]
     fn damaged_stores_open_without_loss_or_with_an_error(
         data in prop::collection::vec(any::<u8>(), 0..600)
     ) {

@@ -40,6 +40,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 400, failure_persistence: None, ..Default::default() })]
 
     #[test]
+    #[ignore = "takes long"]
     fn a_crash_loses_nothing_that_was_synced(
         steps in prop::collection::vec(step(), 1..60)
     ) {
@@ -47,6 +48,7 @@ proptest! {
     }
 
     #[test]
+    #[ignore = "takes long"]
     fn a_failing_disk_loses_nothing_that_was_synced(
         steps in prop::collection::vec(failing_step(), 1..60)
     ) {

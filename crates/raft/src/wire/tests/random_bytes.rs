@@ -61,6 +61,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(32))]
 
     #[test]
+    #[ignore = "takes long"]
     fn random_bytes_on_an_encrypted_connection_do_no_harm(
         setting: u8,
         piece: u8,

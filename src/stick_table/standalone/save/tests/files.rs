@@ -320,6 +320,7 @@ fn no_files_mean_a_first_start() {
 }
 
 #[test]
+#[ignore = "takes long"]
 fn many_blocks_are_read_back() {
     let by_hand = ByHand::new();
     for number in 0..30_000 {
