@@ -2,7 +2,7 @@
 //! thread, which compares the groups with the Raft log.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use crossbeam_channel::{Receiver, Sender, bounded};
 
@@ -13,6 +13,7 @@ use crate::groups::saved_groups::KnownGroups;
 use crate::stick_table::replicated::LogView;
 use crate::stick_table::replicated::node::Node;
 use crate::stick_table::replicated::ops::{Discovered, ORDERS, Op, SERVICES};
+use crate::util::locks::Lock;
 
 pub(crate) struct GroupLink {
     pub node: Arc<Node>,
@@ -48,7 +49,7 @@ impl GroupLink {
     /// Locks this node's record of operators' drain, disable and enable orders. While the lock is
     /// held, no such order from the Raft log is applied to this node's groups.
     pub fn orders(&self) -> MutexGuard<'_, Orders> {
-        self.orders.lock().unwrap_or_else(PoisonError::into_inner)
+        self.orders.locked()
     }
 
     /// Locks this node's record of drain, disable and enable orders, without blocking. Returns

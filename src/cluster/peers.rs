@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use arc_swap::ArcSwap;
 use tcpffee_raft::ids::NodeId;
@@ -15,6 +15,7 @@ use super::raft_group::{RaftGroup, RaftMember};
 use crate::config::{PeerSettings, ProcessSettings};
 use crate::net::resolve::Resolver;
 use crate::util::clock::Clock;
+use crate::util::locks::Lock;
 use crate::util::node_hosts;
 
 /// The placeholder address for a peer whose host name does not resolve. Connecting to this address
@@ -196,7 +197,7 @@ impl PeerAddresses {
     pub fn refresh(&self, config: &ProcessSettings) {
         let mut unresolved = BTreeSet::new();
         for (member, known) in &self.groups {
-            let mut known = known.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut known = known.locked();
             let (status, now) = (member.status(), self.clock.now());
             let is_open = |link: &LinkStatus| matches!(link.state, LinkState::Connected { .. });
             let mut peers = addresses(member.group, config, &self.names, |settings, ips| {

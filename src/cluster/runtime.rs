@@ -2,7 +2,7 @@
 //! Raft, the proxy and the event log.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use bytes::Bytes;
 use crossbeam_channel::{Receiver, Sender, bounded};
@@ -22,6 +22,7 @@ use crate::stick_table::replicated::node::runtime::Runtime;
 use crate::stick_table::route::Route;
 use crate::util::clock::{Clock, Millis};
 use crate::util::event_log::{EventKind, EventLog};
+use crate::util::locks::Lock;
 
 pub(super) struct NodeRuntime {
     clock: Clock,
@@ -71,7 +72,7 @@ impl NodeRuntime {
     /// directly.
     pub fn attach_proxy(&self, completer: Completer, view: View, is_upgrade: bool) {
         self.has_started_cold.store(!is_upgrade, Ordering::Release);
-        let mut early = self.early.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut early = self.early.locked();
         for (ticket, route) in early.drain(..) {
             completer.deliver(ticket, route);
         }
@@ -99,7 +100,7 @@ impl Runtime for Arc<NodeRuntime> {
         if let Some((completer, _)) = self.proxy.get() {
             return completer.deliver(ticket, route);
         }
-        let mut early = self.early.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut early = self.early.locked();
         // The proxy may have been attached while this thread waited for the lock.
         match self.proxy.get() {
             Some((completer, _)) => completer.deliver(ticket, route),

@@ -6,7 +6,7 @@ use std::os::fd::OwnedFd;
 use std::os::unix::fs::{FileTypeExt, PermissionsExt};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 use std::{fs, thread};
 
@@ -18,6 +18,7 @@ use super::pid_file::PidFile;
 use super::{EXIT_NO_ANSWER, Reply, Request, Response, ResponseKind, UNKNOWN_COMMAND, socket_path};
 use crate::control::command::{Command, StatusSource};
 use crate::control::order::{Order, PendingOrder};
+use crate::util::locks::{Lock, ignore_poison};
 
 /// The maximum number of simultaneous clients of the control socket. Further clients get an error
 /// that tells the operator to try again.
@@ -127,7 +128,7 @@ impl ControlSocket {
 
     /// Returns whether any client of the control socket is being served.
     pub fn has_clients(&self) -> bool {
-        self.server.clients.state().count > 0
+        self.server.clients.state.locked().count > 0
     }
 
     fn open_at(path: PathBuf, orders: Sender<PendingOrder>) -> Result<ControlSocket, ControlError> {
@@ -228,14 +229,10 @@ struct ClientsState {
 }
 
 impl Clients {
-    fn state(&self) -> MutexGuard<'_, ClientsState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Counts one more client as being served, until the result is dropped. Returns `None` if
     /// `MAX_CLIENTS` clients are being served already.
     fn enter(self: &Arc<Clients>) -> Option<ClientSlot> {
-        let mut state = self.state();
+        let mut state = self.state.locked();
         if state.count >= MAX_CLIENTS {
             return None;
         }
@@ -245,19 +242,19 @@ impl Clients {
 
     /// Marks the control socket as shut down. Returns `true` only for the first call.
     fn shut_down(&self) -> bool {
-        !std::mem::replace(&mut self.state().is_shut_down, true)
+        !std::mem::replace(&mut self.state.locked().is_shut_down, true)
     }
 
     fn is_shut_down(&self) -> bool {
-        self.state().is_shut_down
+        self.state.locked().is_shut_down
     }
 
     fn wait_until_none(&self, timeout: Duration) {
-        let state = self.state();
+        let state = self.state.locked();
         let result = self
             .client_finished
             .wait_timeout_while(state, timeout, |state| state.count > 0);
-        drop(result.unwrap_or_else(PoisonError::into_inner));
+        drop(ignore_poison(result));
     }
 }
 
@@ -265,7 +262,7 @@ struct ClientSlot(Arc<Clients>);
 
 impl Drop for ClientSlot {
     fn drop(&mut self) {
-        self.0.state().count -= 1;
+        self.0.state.locked().count -= 1;
         self.0.client_finished.notify_all();
     }
 }

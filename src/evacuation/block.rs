@@ -7,7 +7,7 @@
 
 use std::io;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -21,6 +21,7 @@ use netlink_packet_xfrm::{Selector, XfrmMessage};
 use rustix::net::netlink::XFRM;
 
 use super::netlink::Netlink;
+use crate::util::locks::Lock;
 
 /// How long a policy that blocks packets lasts without renewal. If tcpffee crashes on the receiving
 /// node, the policy must last until keepalived has taken the virtual IP from that node again.
@@ -117,7 +118,7 @@ impl Block {
             while ended.recv_timeout(RENEWAL) == Err(RecvTimeoutError::Timeout) {
                 let begun = Instant::now();
                 let is_set = own.set().is_ok();
-                let mut renewed = noted.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut renewed = noted.locked();
                 if is_set && is_recent(*renewed) {
                     *renewed = begun;
                 }
@@ -139,7 +140,7 @@ impl Block {
     /// Returns whether packets have been blocked without a gap. The block can expire if the process
     /// is suspended and cannot renew it.
     pub fn has_never_lapsed(&self) -> bool {
-        is_recent(*self.renewed.lock().unwrap_or_else(PoisonError::into_inner))
+        is_recent(*self.renewed.locked())
     }
 }
 
@@ -166,15 +167,11 @@ pub struct InboundBlock(Mutex<Weak<Block>>);
 
 impl InboundBlock {
     pub fn is_on(&self) -> bool {
-        self.0
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .strong_count()
-            > 0
+        self.0.locked().strong_count() > 0
     }
 
     pub fn hold(&self, addresses: &[IpAddr]) -> io::Result<Arc<Block>> {
-        let mut current = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut current = self.0.locked();
         let block = match current.upgrade() {
             Some(block) if addresses.iter().all(|it| block.addresses.contains(it)) => block,
             Some(_) => {

@@ -41,7 +41,7 @@ use std::collections::VecDeque;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, bounded};
@@ -52,6 +52,7 @@ use crate::config::Protocol;
 use crate::net::sys;
 use crate::proxy::{HandedRates, MovedSessions, View};
 use crate::util::clock::{Clock, Millis};
+use crate::util::locks::Lock;
 use crate::util::wait_until;
 
 use block::InboundBlock;
@@ -344,7 +345,7 @@ impl Decisions {
     /// this node takes over the connections. Returns the outcome that applies, which is the first
     /// one recorded.
     fn decide(&self, id: u64, commits: bool) -> bool {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.0.locked();
         if let Some(&(_, before)) = all.iter().find(|it| it.0 == id) {
             return before;
         }
@@ -354,7 +355,7 @@ impl Decisions {
     }
 
     fn is_decided(&self, id: u64) -> bool {
-        let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let all = self.0.locked();
         all.iter().any(|it| it.0 == id)
     }
 }

@@ -1,7 +1,9 @@
 //! State that the evacuation code shares with the HTTP pages `/api/v1/health` and `/api/v1/ready`.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
+
+use crate::util::locks::Lock;
 
 /// The longest time for which `/api/v1/ready` keeps reporting this node as ready, once another node
 /// reaches more servers. This leaves time to move the connections before keepalived moves the
@@ -36,7 +38,7 @@ pub(super) struct BetterNode {
 
 impl Notices {
     pub(super) fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.locked()
     }
 
     pub fn warnings(&self) -> Vec<String> {

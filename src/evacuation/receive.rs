@@ -2,8 +2,7 @@
 //! nodes, which must not take the virtual IPs meanwhile.
 
 use std::io;
-use std::net::IpAddr;
-use std::sync::{Arc, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use tcpffee_raft::transport::SideStreamHandler;
@@ -15,6 +14,7 @@ use super::{Evacuation, FORMAT, FromLeaving, FromOther, Offer, Shared, held_of};
 use crate::config::Protocol;
 use crate::proxy::{Arrival, HandedRates, Proxy};
 use crate::util::clock::Clock;
+use crate::util::locks::Lock;
 use crate::util::{counted, wait_until};
 
 /// The maximum number of simultaneous incoming evacuation links. The limit is needed because any
@@ -115,7 +115,7 @@ impl Shared {
             FromLeaving::Abort(id) => {
                 // Block inbound packets. If the virtual IP still arrives here, the kernel must not
                 // reply to its packets with resets.
-                let coming = self.coming().clone();
+                let coming = self.coming.locked().clone();
                 let block = self.block.hold(&coming)?;
                 // A node with other virtual IPs cannot refuse the moving one, because keepalived
                 // would take away all of them. An address that arrives late would stay here, so
@@ -136,10 +136,6 @@ impl Shared {
             }
             _ => Err(out_of_order()),
         }
-    }
-
-    fn coming(&self) -> MutexGuard<'_, Vec<IpAddr>> {
-        self.coming.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Makes keepalived keep the virtual IPs off this node until the leaving node sends `Done`. If
@@ -195,7 +191,7 @@ impl Evacuation {
         if !shared.await_agreed_table(BUSY_TIMEOUT) {
             return Err(io::Error::other("no leader of the cluster answers it"));
         }
-        shared.coming().clone_from(&offer.addresses);
+        shared.coming.locked().clone_from(&offer.addresses);
         let block = shared.block.hold(&offer.addresses)?;
         link.send(&FromOther::Ready {
             workers: proxy.workers(),

@@ -5,12 +5,13 @@ use std::fs::{File, Permissions};
 use std::io::{self, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::inotify;
 
+use crate::util::locks::Lock;
 use crate::util::state_file::{self, with_suffix};
 
 /// How long a node that restarts after an evacuation refuses the virtual IPs if it reaches no peer.
@@ -79,11 +80,11 @@ impl Standby {
     }
 
     pub fn is_on(&self) -> bool {
-        *self.holds() > 0
+        *self.holds.locked() > 0
     }
 
     pub fn hold(&self) -> io::Result<Hold<'_>> {
-        let mut holds = self.holds();
+        let mut holds = self.holds.locked();
         self.write(true)?;
         *holds += 1;
         Ok(Hold(self))
@@ -91,7 +92,7 @@ impl Standby {
 
     /// Makes keepalived keep the virtual IPs off this node until the next start of tcpffee.
     pub fn stay(&self) {
-        let mut holds = self.holds();
+        let mut holds = self.holds.locked();
         *holds += 1;
         if self.is_used {
             self.write_or_log(true);
@@ -101,7 +102,7 @@ impl Standby {
     /// Checks that the standby file can be written, and that another process, presumably
     /// keepalived, then reads it.
     pub fn check(&self) -> io::Result<()> {
-        let holds = self.holds();
+        let holds = self.holds.locked();
         let reads = inotify::init(inotify::CreateFlags::CLOEXEC).and_then(|it| {
             inotify::add_watch(&it, &self.path, inotify::WatchFlags::ACCESS).map(|_| it)
         });
@@ -116,10 +117,6 @@ impl Standby {
             )));
         }
         Ok(())
-    }
-
-    fn holds(&self) -> MutexGuard<'_, usize> {
-        self.holds.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Writes 1 or 0 to the standby file. Overwrites in place without truncating first, so that
@@ -178,7 +175,7 @@ impl Standby {
     }
 
     pub fn follow_return(&self, is_connected_to_a_peer: impl FnOnce() -> bool) {
-        let Some(until) = *self.returns_until() else {
+        let Some(until) = *self.returns_until.locked() else {
             return;
         };
         if is_connected_to_a_peer() {
@@ -192,26 +189,20 @@ impl Standby {
     }
 
     pub fn warning(&self) -> Option<String> {
-        self.returns_until().map(|_| format!("this node has evacuated, and takes no address until it reaches a peer, for at most {} s", RETURN_TIMEOUT.as_secs()))
+        self.returns_until.locked().map(|_| format!("this node has evacuated, and takes no address until it reaches a peer, for at most {} s", RETURN_TIMEOUT.as_secs()))
     }
 
     pub fn end_return(&self) {
-        if self.returns_until().take().is_some() {
+        if self.returns_until.locked().take().is_some() {
             self.forget_leaving();
             drop(Hold(self));
         }
-    }
-
-    fn returns_until(&self) -> MutexGuard<'_, Option<Instant>> {
-        self.returns_until
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Drop for Hold<'_> {
     fn drop(&mut self) {
-        let mut holds = self.0.holds();
+        let mut holds = self.0.holds.locked();
         *holds -= 1;
         if *holds == 0 {
             self.0.write_or_log(false);

@@ -12,10 +12,12 @@ use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 use std::hash::BuildHasher;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use arc_swap::ArcSwap;
 use foldhash::quality::RandomState;
+
+use crate::util::locks::Lock;
 
 /// The number of separately locked parts of the map of connected clients. Sharding keeps workers
 /// from waiting for each other.
@@ -172,7 +174,7 @@ impl NameAddresses {
     fn shard(&self, client: IpAddr) -> MutexGuard<'_, HashMap<IpAddr, InUse, RandomState>> {
         let hash = self.hasher.hash_one(client);
         let shard = &self.clients[hash as usize % SHARDS];
-        shard.lock().unwrap_or_else(PoisonError::into_inner)
+        shard.locked()
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 
 use crossbeam_utils::CachePadded;
 
@@ -17,6 +17,7 @@ use super::{Group, SharedStatus, Status, StatusOverride, StickId};
 use super::{ServiceLoad, TargetRange, Targets};
 use crate::config::{BackupRank, Balance, GroupId, ServiceId, TargetAddr};
 use crate::util::clock::Millis;
+use crate::util::locks::Lock;
 use arc_swap::ArcSwap;
 
 /// The counts and other state of one group that outlive a reload.
@@ -329,7 +330,7 @@ impl GroupRegistry {
     /// Returns the load counters of a service. Every call returns the same counters as long as a
     /// configuration or a session still holds them.
     pub(crate) fn load_of(&self, service: ServiceId) -> Arc<ServiceLoad> {
-        let mut services = self.services.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut services = self.services.locked();
         services.retain(|_, it| Arc::strong_count(it) > 1);
         Arc::clone(services.entry(service).or_default())
     }
@@ -337,7 +338,7 @@ impl GroupRegistry {
     /// Clears the drain timer of each group for which `gone` returns true. If such a group is
     /// configured again, its `drain_timeout` restarts.
     pub(crate) fn end_draining(&self, gone: impl Fn(StickId) -> bool) {
-        let counters = self.lock_counters();
+        let counters = self.counters.locked();
         for counters in counters
             .iter()
             .filter(|(id, _)| gone(**id))
@@ -350,7 +351,7 @@ impl GroupRegistry {
     /// Removes the counters of groups whose id is a hash (not a number from the configuration
     /// file), once they have no sticks and no other references.
     pub(crate) fn forget_unused_counters(&self) {
-        let mut all = self.lock_counters();
+        let mut all = self.counters.locked();
         let unused =
             all.extract_if(|id, it| id.as_number().may_be_derived() && Arc::strong_count(it) == 1);
         // Put back counters that have sticks or were referenced again, because a stick table may
@@ -364,21 +365,17 @@ impl GroupRegistry {
         all.extend(needed);
     }
 
-    fn lock_counters(&self) -> MutexGuard<'_, HashMap<StickId, Arc<GroupCounters>>> {
-        self.counters.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns how many sticks in this node's copy of the cluster's table no longer apply, over all
     /// groups. Such sticks have expired or have been replaced locally while this node serves
     /// without a leader.
     pub(crate) fn outdated_sticks(&self) -> u64 {
-        let counters = self.lock_counters();
+        let counters = self.counters.locked();
         let outdated = counters.values().map(|it| &it.outdated_sticks);
         outdated.map(|count| count.load(Ordering::Relaxed)).sum()
     }
 
     pub(crate) fn clear_outdated_sticks(&self) {
-        let counters = self.lock_counters();
+        let counters = self.counters.locked();
         for counters in counters.values() {
             counters.outdated_sticks.store(0, Ordering::Relaxed);
         }
@@ -387,10 +384,7 @@ impl GroupRegistry {
     /// Replaces the map from configured id to stick id. The map contains only groups for which the
     /// two ids differ.
     pub(crate) fn set_stick_ids(&self, stick_ids: HashMap<GroupId, StickId>) {
-        let mut renumbered = self
-            .renumbered
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut renumbered = self.renumbered.locked();
         *renumbered = stick_ids;
     }
 
@@ -401,10 +395,7 @@ impl GroupRegistry {
 
     /// Returns the stick id of the group with this configured id.
     pub(super) fn stick_id(&self, configured: GroupId) -> StickId {
-        let renumbered = self
-            .renumbered
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let renumbered = self.renumbered.locked();
         renumbered
             .get(&configured)
             .copied()
@@ -413,7 +404,7 @@ impl GroupRegistry {
 
     /// Returns the counters of the group with this stick id, and creates them if needed.
     pub(crate) fn counters_of(&self, id: StickId) -> Arc<GroupCounters> {
-        let mut counters = self.lock_counters();
+        let mut counters = self.counters.locked();
         let made = || {
             Arc::new(GroupCounters {
                 stick_id: Some(id),
@@ -425,7 +416,7 @@ impl GroupRegistry {
 
     /// Returns the number of open connections to the group with this stick id.
     pub(crate) fn connections_of(&self, id: StickId) -> u64 {
-        let counters = self.lock_counters();
+        let counters = self.counters.locked();
         counters
             .get(&id)
             .map_or(0, |counters| counters.connections())
@@ -435,7 +426,7 @@ impl GroupRegistry {
     /// if needed.
     pub fn target(&self, group: GroupId, configured: &TargetAddr) -> Arc<TargetState> {
         let stick_id = self.stick_id(group);
-        let mut targets = self.targets.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut targets = self.targets.locked();
         let key = (group, stick_id, configured.clone());
         let made = || {
             let name = match configured {
@@ -451,7 +442,7 @@ impl GroupRegistry {
     /// state.
     pub(crate) fn targets_of(&self, group: GroupId, ranges: Vec<TargetRange>) -> Arc<Targets> {
         let key = (group, self.stick_id(group));
-        let mut all = self.ranges.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.ranges.locked();
         let targets = Targets::after(all.get(&key).and_then(Weak::upgrade), ranges);
         all.insert(key, Arc::downgrade(&targets));
         targets
@@ -460,7 +451,8 @@ impl GroupRegistry {
     /// Returns weak references to the counters of all groups, so that unused counters can still be
     /// removed.
     pub(crate) fn all_counters(&self) -> HashMap<StickId, Weak<GroupCounters>> {
-        self.lock_counters()
+        self.counters
+            .locked()
             .iter()
             .map(|(&id, it)| (id, Arc::downgrade(it)))
             .collect()
@@ -468,12 +460,12 @@ impl GroupRegistry {
 
     /// Returns the addresses of all host names in use, keyed by the group's stick id and the name.
     pub(crate) fn names(&self) -> HashMap<(StickId, String), Arc<NameAddresses>> {
-        let names = self.names.lock().unwrap_or_else(PoisonError::into_inner);
+        let names = self.names.locked();
         names.clone()
     }
 
     pub(super) fn name(&self, stick_id: StickId, host: &str) -> Arc<NameAddresses> {
-        let mut names = self.names.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut names = self.names.locked();
         let host = host.trim_end_matches('.').to_ascii_lowercase();
         Arc::clone(names.entry((stick_id, host)).or_default())
     }
@@ -481,13 +473,10 @@ impl GroupRegistry {
     /// Removes targets that no loaded configuration uses any more. Also removes host names that
     /// have neither targets nor open connections.
     pub fn forget_unused_targets(&self) {
-        self.ranges
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .retain(|_, it| it.strong_count() > 0);
-        let mut targets = self.targets.lock().unwrap_or_else(PoisonError::into_inner);
+        self.ranges.locked().retain(|_, it| it.strong_count() > 0);
+        let mut targets = self.targets.locked();
         targets.retain(|_, state| Arc::strong_count(state) > 1);
-        let mut names = self.names.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut names = self.names.locked();
         names.retain(|_, name| Arc::strong_count(name) > 1);
     }
 }

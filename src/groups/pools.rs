@@ -9,7 +9,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
 use std::hash::BuildHasher;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use arc_swap::{ArcSwap, Guard};
 use foldhash::fast::FixedState;
@@ -19,6 +19,7 @@ use super::ranking::{Measure, Ranking};
 use super::{Group, Groups, PARTS, Status, StickId};
 use crate::config::{ClientPattern, Closeness, GroupId};
 use crate::util::clock::Millis;
+use crate::util::locks::Lock;
 
 /// The groups of one service, divided into pools by their `clients` setting. Groups are stored as
 /// indices into [`Groups`].
@@ -225,7 +226,7 @@ impl Pool {
         accepts: impl Fn(&Group) -> bool,
     ) -> Option<&'g Group> {
         let group = |place: usize| &groups.list[self.groups[place]];
-        let mut ranking = self.ranking.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut ranking = self.ranking.locked();
         ranking.take_if(|it| it.measure != measure);
         let ranking = ranking.get_or_insert_with(|| {
             Box::new(Ranking::new(

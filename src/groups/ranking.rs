@@ -5,12 +5,13 @@
 //! win a search.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use crossbeam_utils::atomic::AtomicCell;
 
 use super::Group;
 use super::changes::FallenLoads;
+use crate::util::locks::Lock;
 
 /// The quantity by which groups are ranked for a new client. It is scaled by each group's weight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,12 +51,7 @@ pub(super) struct Ranking {
 pub(super) struct LastTurns(Mutex<HashMap<u64, Arc<AtomicCell<f64>>>>);
 
 fn last_turn_in(pool: u64, group: &Group) -> Arc<AtomicCell<f64>> {
-    let mut turns = group
-        .counters
-        .last_turns
-        .0
-        .lock()
-        .unwrap_or_else(PoisonError::into_inner);
+    let mut turns = group.counters.last_turns.0.locked();
     if turns.len() > group.settings.clients.len() + 1 {
         // Clear the map: it has more entries than the group has pools, so some entries are left
         // over from earlier configurations.

@@ -6,8 +6,10 @@
 //! Without `max_connections`, connections take no slots.
 
 use std::collections::VecDeque;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use crate::util::locks::Lock;
 
 /// The maximum number of connections that may be queued for one group that has reached its
 /// `max_connections`.
@@ -83,7 +85,7 @@ impl Slots {
         if self.max.load(Ordering::Relaxed) == 0 {
             return SlotResult::NotNeeded;
         }
-        let mut state = self.lock();
+        let mut state = self.state.locked();
         let result = if state.max.is_none() {
             SlotResult::NotNeeded
         } else if state.has_room() {
@@ -102,7 +104,7 @@ impl Slots {
 
     /// Counts an already open connection against `max_connections`, even if that exceeds the limit.
     pub fn count_existing(&self) {
-        let mut state = self.lock();
+        let mut state = self.state.locked();
         state.taken += 1;
         self.publish(&state);
     }
@@ -111,7 +113,7 @@ impl Slots {
     /// its place, returns that connection. The caller must notify it.
     #[must_use]
     pub fn release(&self) -> Option<Waiter> {
-        let mut state = self.lock();
+        let mut state = self.state.locked();
         debug_assert!(state.taken > 0, "only taken slots are released");
         state.taken = state.taken.saturating_sub(1);
         let next = state.serve_next();
@@ -122,7 +124,7 @@ impl Slots {
     /// Removes `waiter` from the queue. Returns `false` if it was no longer queued, which means
     /// that it has been admitted and is about to be notified.
     pub fn leave_queue(&self, waiter: Waiter) -> bool {
-        let mut state = self.lock();
+        let mut state = self.state.locked();
         let at = state.queue.iter().position(|&other| other == waiter);
         if let Some(at) = at {
             state.queue.remove(at);
@@ -134,14 +136,18 @@ impl Slots {
     /// Returns how many connections are ahead of `waiter` in the queue, or `None` if it is not
     /// queued.
     pub fn place_of(&self, waiter: Waiter) -> Option<usize> {
-        self.lock().queue.iter().position(|&other| other == waiter)
+        self.state
+            .locked()
+            .queue
+            .iter()
+            .position(|&other| other == waiter)
     }
 
     /// Changes the group's `max_connections`. Open connections beyond the new limit stay open.
     /// Returns the queued connections that are admitted as a result; the caller must notify them.
     #[must_use]
     pub fn set_max(&self, max: Option<u64>) -> Vec<Waiter> {
-        let mut state = self.lock();
+        let mut state = self.state.locked();
         state.max = max;
         let served = std::iter::from_fn(|| state.serve_next()).collect();
         self.publish(&state);
@@ -172,10 +178,6 @@ impl Slots {
     /// `max_connections`.
     pub fn queued(&self) -> u64 {
         self.queued.load(Ordering::Relaxed)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, SlotState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn publish(&self, state: &SlotState) {

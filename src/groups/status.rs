@@ -2,7 +2,7 @@
 //! operator.
 
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use arc_swap::ArcSwapOption;
 
@@ -11,6 +11,7 @@ use super::udp::FailedChecks;
 use super::{TargetState, Targets};
 use crate::config::TargetAddr;
 use crate::util::clock::Millis;
+use crate::util::locks::Lock;
 
 /// The status of a group, which decides which clients it serves.
 // The variants are ordered from least to most severe, so `max` picks the most severe status.
@@ -140,12 +141,12 @@ impl SharedStatus {
 
     /// Returns the current status and its reason. The reason is empty for Up.
     pub fn with_reason(&self) -> (Status, Arc<str>) {
-        self.lock().clone()
+        self.with_reason.locked().clone()
     }
 
     /// Replaces the status and its reason.
     pub fn set(&self, status: Status, reason: &str) {
-        let mut with_reason = self.lock();
+        let mut with_reason = self.with_reason.locked();
         *with_reason = (status, Arc::from(reason));
         note_change(
             self.status.swap(status as u8, Ordering::Release),
@@ -198,12 +199,6 @@ impl SharedStatus {
 
     pub(super) fn set_targets(&self, targets: Arc<Targets>) {
         self.targets.store(Some(targets));
-    }
-
-    fn lock(&self) -> MutexGuard<'_, (Status, Arc<str>)> {
-        self.with_reason
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -6,11 +6,12 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use super::{Target, TargetState};
 use crate::config::{PortRange, Protocol, TargetAddr};
 use crate::net::address::{Endpoint, Port};
+use crate::util::locks::Lock;
 
 const PAGE_PORTS: usize = 128;
 
@@ -169,7 +170,7 @@ impl Targets {
         };
         let page = range.others[page].get_or_init(|| lazy(range.ports.count().min(PAGE_PORTS)));
         Some(page[at].get_or_init(|| {
-            let mut states = self.states.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut states = self.states.locked();
             let state = states
                 .entry(range.ports.at(port.number()))
                 .or_insert_with_key(|it| Arc::new(range.first.state.for_other_port(it.clone())));

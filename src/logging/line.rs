@@ -1,12 +1,13 @@
 //! Formats a record as one line: `2026-03-01T12:00:00.123Z [INFO ] tcpffee::supervisor: text`.
 
 use std::io::{self, Write};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use log::{Level, LevelFilter, Log, Record};
 use simplelog::{Config, ConfigBuilder, LevelPadding, WriteLogger};
 use time::macros::format_description;
 
+use crate::util::locks::Lock;
 use crate::util::node_hosts::with_hosts;
 
 /// Maximum length of a log line; longer lines are cut. Together with the length of the log's queue,
@@ -99,13 +100,13 @@ struct Text(Arc<Mutex<Vec<u8>>>);
 
 impl Text {
     fn take(&self) -> Vec<u8> {
-        std::mem::take(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut self.0.locked())
     }
 }
 
 impl Write for Text {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let mut text = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut text = self.0.locked();
         // Keep one byte more than the limit, so that `printable` can detect an overlong line.
         let room = (MAX_LINE_BYTES + 1).saturating_sub(text.len());
         text.extend_from_slice(&bytes[..bytes.len().min(room)]);

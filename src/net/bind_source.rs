@@ -8,7 +8,7 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::AsFd;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use rustix::net::{SocketFlags, SocketType};
@@ -17,6 +17,7 @@ use crate::config::{ProcessSettings, ServiceSettings, common_prefix};
 use crate::net::address::family;
 use crate::net::fault::{Fault, route_socket};
 use crate::net::sys;
+use crate::util::locks::Lock;
 use crate::util::split_mix::mix;
 
 /// The `bind_source` addresses of a service, by IP family. If a family has no such address, the
@@ -254,7 +255,7 @@ impl Exhausted {
 
     /// Locks the list of targets without a free local port, drops expired entries, and returns it.
     fn remembered(&self, now: Instant) -> MutexGuard<'_, Vec<(SocketAddr, Instant)>> {
-        let mut targets = self.targets.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut targets = self.targets.locked();
         targets.retain(|&(_, found)| now.saturating_duration_since(found) < EXHAUSTED_FOR);
         self.count.store(targets.len(), Ordering::Relaxed);
         targets

@@ -6,13 +6,14 @@
 
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use super::bind_source::usual_source;
 use super::sys;
 use crate::config::common_prefix;
 use crate::util::clock::Millis;
+use crate::util::locks::Lock;
 
 /// How long this host's addresses and routes are cached.
 const CACHE_TIME: Duration = Duration::from_millis(200);
@@ -58,7 +59,7 @@ impl MovableSources {
         server: SocketAddr,
         now: Millis,
     ) -> Option<(IpAddr, Place)> {
-        let mut known = self.known();
+        let mut known = self.0.locked();
         known.refresh(CACHE_TIME, now);
         let best = known.best(candidates.clone(), server);
         if matches!(best, Some((_, Place::Near)))
@@ -74,19 +75,15 @@ impl MovableSources {
     }
 
     pub fn note_trial(&self, way: Way, is_answered: bool) {
-        self.known().trials.insert(way, is_answered);
+        self.0.locked().trials.insert(way, is_answered);
     }
 
     /// Drops the results of trial connections to servers for which `is_kept` is false. Also makes
     /// the next `choose` read this host's addresses again. Called before each round of trials.
     pub fn prune_trials(&self, is_kept: impl Fn(IpAddr) -> bool) {
-        let mut known = self.known();
+        let mut known = self.0.locked();
         known.trials.retain(|way, _| is_kept(way.1));
         known.read_at = None;
-    }
-
-    fn known(&self) -> MutexGuard<'_, Known> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -7,7 +7,7 @@
 
 use std::hash::BuildHasher;
 use std::net::SocketAddr;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::SystemTime;
 
 use foldhash::quality::RandomState;
@@ -16,6 +16,7 @@ use super::End;
 use crate::config::ServiceId;
 use crate::net::address::{Endpoint, Port};
 use crate::stick_table::{ClientIp, Key, KeyParts};
+use crate::util::locks::Lock;
 
 const LISTS: usize = 256;
 const MAX_IN_LIST: usize = 64;
@@ -94,7 +95,7 @@ impl FailedSessions {
     pub(super) fn add(&self, mut new: FailedSession) {
         let source = new.source();
         let list = &self.lists[self.hasher.hash_one(source) as usize % LISTS];
-        let mut list = list.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut list = list.locked();
         let repeated = list.iter().rposition(|it| new.repeats(it));
         new.count += repeated.map_or(0, |at| list[at].count);
         let replaced = repeated
@@ -111,7 +112,7 @@ impl FailedSessions {
     pub fn find(&self, is_wanted: impl Fn(&FailedSession) -> bool) -> Vec<FailedSession> {
         let mut found = Vec::new();
         for list in &self.lists {
-            let list = list.lock().unwrap_or_else(PoisonError::into_inner);
+            let list = list.locked();
             found.extend(list.iter().rev().filter(|it| is_wanted(it)).cloned());
         }
         found.sort_by_key(|it| std::cmp::Reverse(it.time));

@@ -4,7 +4,7 @@ use std::collections::hash_map::Entry;
 use std::collections::{HashMap, HashSet};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use arc_swap::ArcSwap;
 use crossbeam_channel::Sender;
@@ -14,6 +14,7 @@ use crate::groups::{Group, GroupCounters, GroupRegistry, TargetState, Waiter};
 use crate::net::movable_source::MovableSources;
 use crate::stick_table::Sticks;
 use crate::util::clock::Clock;
+use crate::util::locks::Lock;
 
 use super::counters::{Cells, WorkerCounters};
 use super::generation::Generation;
@@ -120,7 +121,7 @@ impl ListenerCounts {
 
     /// Records that one more worker is about to close its listeners at these addresses.
     pub fn start_closing(&self, addresses: &HashSet<SocketAddr>) {
-        let mut closing = self.lock();
+        let mut closing = self.closing.locked();
         for &address in addresses {
             *closing.entry(address).or_default() += 1;
         }
@@ -128,7 +129,7 @@ impl ListenerCounts {
 
     /// Records that one worker has closed its listener at `address`.
     pub fn closed(&self, address: SocketAddr) {
-        let mut closing = self.lock();
+        let mut closing = self.closing.locked();
         if let Entry::Occupied(mut left) = closing.entry(address) {
             *left.get_mut() -= 1;
             if *left.get() == 0 {
@@ -141,10 +142,6 @@ impl ListenerCounts {
 
     /// Returns the addresses at which some worker still has a closing listener.
     pub fn closing(&self) -> Vec<SocketAddr> {
-        self.lock().keys().copied().collect()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, HashMap<SocketAddr, usize>> {
-        self.closing.lock().unwrap_or_else(PoisonError::into_inner)
+        self.closing.locked().keys().copied().collect()
     }
 }

@@ -2,13 +2,14 @@
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use log::Level;
 
 use crate::config::GroupId;
 use crate::groups::{Group, Status, StickId};
 use crate::util::event_log::{EventKind, EventLog};
+use crate::util::locks::Lock;
 
 use super::generation::Generation;
 use super::shared::Shared;
@@ -48,7 +49,7 @@ impl Statuses {
         let Some(group) = generation.groups.get(id) else {
             return;
         };
-        if !self.update(&mut self.logged(), group, Some(cause), false) {
+        if !self.update(&mut self.logged.locked(), group, Some(cause), false) {
             log::log!(target: TARGET, level, "{} stays {}: {cause}", group.title(), group.status());
         }
         // Notify the workers even if the status is unchanged, because connections also depend on
@@ -74,7 +75,7 @@ impl Statuses {
     /// Logs the status changes that a new configuration causes. The caller is responsible for
     /// notifying the workers.
     pub(super) fn report_all(&self, generation: &Generation) {
-        let mut logged = self.logged();
+        let mut logged = self.logged.locked();
         let is_start = logged.is_empty();
         logged.retain(|&id, _| generation.groups.of_stick(id).is_some());
         for group in generation.groups.iter() {
@@ -85,7 +86,7 @@ impl Statuses {
     /// Records the groups' current statuses without logging them. This is for an upgrade, in which
     /// the old process has already logged them.
     pub(super) fn accept_as_logged(&self, generation: &Generation) {
-        let (mut logged, now) = (self.logged(), self.shared.clock.now());
+        let (mut logged, now) = (self.logged.locked(), self.shared.clock.now());
         for group in generation.groups.iter() {
             group.counters.note_status(group.status(), now);
             logged.insert(group.stick_id, group.status());
@@ -148,14 +149,10 @@ impl Statuses {
         self.event_log
             .note(EventKind::Status, level == Level::Warn, text);
     }
-
-    fn logged(&self) -> MutexGuard<'_, HashMap<StickId, Status>> {
-        self.logged.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl std::fmt::Debug for Statuses {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_map().entries(self.logged().iter()).finish()
+        f.debug_map().entries(self.logged.locked().iter()).finish()
     }
 }

@@ -5,11 +5,12 @@
 //! only briefly for that thread.
 
 use std::path::Path;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use crate::config::{self, Environment, FileStamp, ProcessSettings};
 use crate::proxy::generation::Generation;
+use crate::util::locks::Lock;
 use crate::util::{listed, wait_until};
 
 const READ_TIMEOUT: Duration = Duration::from_millis(250);
@@ -32,7 +33,7 @@ impl FileWatch {
     /// reload too, because that failure has its own warning.
     pub fn note_read(&self, stamp: Option<FileStamp>, environment: &Environment) {
         let (environment, warning) = (environment.clone(), Arc::new(OnceLock::from(None)));
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(Seen {
+        *self.0.locked() = Some(Seen {
             environment,
             stamp,
             warning,
@@ -45,7 +46,7 @@ impl FileWatch {
         generation: impl FnOnce() -> Arc<Generation>,
     ) -> Option<String> {
         let stamp = FileStamp::of(path);
-        let mut guard = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut guard = self.0.locked();
         let seen = guard.as_mut()?;
         let known = seen.warning.get()?;
         if seen.stamp == stamp {

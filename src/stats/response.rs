@@ -4,7 +4,7 @@
 use std::borrow::Cow;
 use std::collections::HashMap;
 use std::io::Write;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
@@ -14,6 +14,8 @@ use time::format_description::BorrowedFormatItem;
 use time::macros::format_description;
 #[cfg(test)]
 use utoipa::ToSchema;
+
+use crate::util::locks::Lock;
 
 /// Bodies up to this size are not compressed.
 const MIN_COMPRESSED_BYTES: usize = 1_024;
@@ -154,7 +156,7 @@ impl Response {
 fn compressed_once(body: &'static [u8]) -> &'static [u8] {
     type AddressAndLength = (usize, usize);
     static CACHE: Mutex<Option<HashMap<AddressAndLength, &'static [u8]>>> = Mutex::new(None);
-    let mut cache = CACHE.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut cache = CACHE.locked();
     let key = (body.as_ptr().addr(), body.len());
     let entry = cache.get_or_insert_default().entry(key);
     entry.or_insert_with(|| compressed(body, Compression::default()).leak())

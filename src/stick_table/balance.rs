@@ -1,13 +1,14 @@
 //! Chooses the group for a new client, by the `balance` policy.
 
 use std::collections::HashMap;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 
 use crate::config::{Balance, GroupId};
 use crate::groups::{FirstCheck, Group, GroupCounters, Groups, Measure, StickId, Turns};
 use crate::net::address::Port;
 use crate::util::clock::Millis;
+use crate::util::locks::Lock;
 
 use super::candidates::{candidates_for, lineup_for};
 use super::key::KeyRef;
@@ -341,10 +342,7 @@ impl Balancer {
         if starting.peek().is_none() {
             return best(&|_| true);
         }
-        let mut allowances = self
-            .allowances
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut allowances = self.allowances.locked();
         let whole = whole().max(1);
         for group in starting {
             let share = u128::from(group.parts(now)) * u128::from(WHOLE_KEY) / u128::from(whole);
@@ -381,7 +379,7 @@ impl Balancer {
         candidates: impl Iterator<Item = &'g Group> + Clone,
         now: Millis,
     ) -> Option<&'g Group> {
-        let mut turns = self.turns.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut turns = self.turns.locked();
         Some(turns.next(groups, candidates, now)?.1)
     }
 }

@@ -3,7 +3,7 @@
 //! these events, among other lines.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 use std::time::SystemTime;
 
 use serde::{Serialize, Serializer};
@@ -13,6 +13,7 @@ use time::format_description::well_known::Rfc3339;
 use utoipa::ToSchema;
 
 use super::bytes::truncated;
+use crate::util::locks::Lock;
 
 /// The maximum number of events in the event log. A further event displaces the oldest.
 pub const MAX_EVENTS: usize = 256;
@@ -82,7 +83,7 @@ impl EventLog {
         if text.len() > MAX_TEXT_BYTES {
             text = format!("{}…", truncated(&text, MAX_TEXT_BYTES));
         }
-        let mut events = self.events();
+        let mut events = self.events.locked();
         events.last_number += 1;
         let event = Event {
             number: events.last_number,
@@ -100,7 +101,7 @@ impl EventLog {
     /// Returns up to `limit` events, newest first. If `before` is given, only events with a smaller
     /// number are returned.
     pub fn newest(&self, limit: usize, before: Option<u64>) -> Vec<Event> {
-        let events = self.events();
+        let events = self.events.locked();
         let is_wanted = |event: &&Event| before.is_none_or(|before| event.number < before);
         let wanted = events.kept.iter().rev().filter(is_wanted);
         wanted.take(limit).cloned().collect()
@@ -117,7 +118,7 @@ impl EventLog {
                 it.text.clone(),
             )
         };
-        HandedEvents(self.events().kept.iter().map(fields).collect())
+        HandedEvents(self.events.locked().kept.iter().map(fields).collect())
     }
 
     /// Replaces all events with those from the old process of an upgrade.
@@ -132,17 +133,13 @@ impl EventLog {
         };
         let kept: VecDeque<Event> = handed.into_iter().skip(surplus).map(event).collect();
         let last_number = kept.back().map_or(0, |last| last.number);
-        *self.events() = Events { kept, last_number };
+        *self.events.locked() = Events { kept, last_number };
     }
 
     /// Returns how many old events have been dropped because the event log was full.
     pub fn dropped(&self) -> u64 {
-        let events = self.events();
+        let events = self.events.locked();
         events.last_number - events.kept.len() as u64
-    }
-
-    fn events(&self) -> MutexGuard<'_, Events> {
-        self.events.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

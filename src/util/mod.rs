@@ -6,6 +6,7 @@ pub mod clock; // the process's monotonic clock
 pub mod event_log; // keeps the most recent events for the API and the dashboard
 pub mod histogram; // counts durations in buckets with fixed bounds
 pub mod liveness; // tracks how long each node has been silent towards the Raft leader
+pub(crate) mod locks; // locks mutexes without regard to poisoning
 pub(crate) mod node_hosts; // replaces generated node ids with host names in messages
 pub mod split_mix; // a hash that is the same in every version and on every node
 pub mod state_file; // locks state files, and replaces them atomically

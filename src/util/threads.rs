@@ -7,12 +7,14 @@
 use std::ffi::CString;
 use std::io;
 use std::path::Path;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::thread::{Builder, JoinHandle};
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Sender, bounded};
 use rustix::thread::{Pid, gettid, set_name};
+
+use crate::util::locks::Lock;
 
 /// How long `check_room` waits for the kernel to remove threads that have exited.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -61,7 +63,7 @@ fn start_spares(count: usize) -> io::Result<Vec<Spare>> {
 
 fn reserved() -> MutexGuard<'static, Vec<Spare>> {
     static RESERVED: Mutex<Vec<Spare>> = Mutex::new(Vec::new());
-    RESERVED.lock().unwrap_or_else(PoisonError::into_inner)
+    RESERVED.locked()
 }
 
 /// A guard for reserved threads. Dropping it ends the reserved threads that were not used.

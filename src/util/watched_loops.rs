@@ -5,12 +5,13 @@
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, bounded};
 
 use crate::util::clock::{Clock, Millis};
+use crate::util::locks::Lock;
 
 /// A callback that wakes an event loop for one iteration, so that the loop can give the watchdog a
 /// sign of life. A loop without access to its [`WatchedLoop`] does that through the given
@@ -73,7 +74,7 @@ impl WatchedLoops {
             has_ended: AtomicBool::new(false),
             busy_until_ms: AtomicU64::new(0),
         });
-        self.lock().push(Arc::clone(&state));
+        self.loops.locked().push(Arc::clone(&state));
         WatchedLoop { state }
     }
 
@@ -111,13 +112,9 @@ impl WatchedLoops {
     /// Removes the loops that have ended, and returns a copy of the list, so that loops can be
     /// woken without holding the lock.
     fn running(&self) -> Vec<Arc<LoopState>> {
-        let mut loops = self.lock();
+        let mut loops = self.loops.locked();
         loops.retain(|state| !state.has_ended.load(Ordering::Relaxed));
         loops.clone()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Vec<Arc<LoopState>>> {
-        self.loops.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

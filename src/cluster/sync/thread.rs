@@ -2,7 +2,7 @@
 //! cluster problems for operators.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::thread::Thread;
 use std::time::Duration;
 
@@ -25,6 +25,7 @@ use crate::stick_table::replicated::agreed::Agreed;
 use crate::stick_table::replicated::machine::Listener;
 use crate::util::clock::{Clock, Millis};
 use crate::util::event_log::{EventKind, EventLog};
+use crate::util::locks::Lock;
 use crate::util::watched_loops::WatchedLoop;
 
 /// A function that returns the groups that fail their health checks, or `None` while the results
@@ -79,7 +80,7 @@ impl SyncHandle {
     }
 
     fn thread(&self) -> std::sync::MutexGuard<'_, Option<Thread>> {
-        self.thread.lock().unwrap_or_else(PoisonError::into_inner)
+        self.thread.locked()
     }
 }
 

@@ -5,9 +5,10 @@
 //! checks meanwhile. So there are two locks: a long-held lock for writers, and a briefly held lock
 //! for the data.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 
 use super::Checks;
+use crate::util::locks::Lock;
 
 /// The health checks, with an additional lock that a thread must hold to change them.
 #[derive(Debug, Default)]
@@ -37,14 +38,14 @@ impl SharedChecks {
     pub fn write(&self) -> Writer<'_> {
         Writer {
             shared: self,
-            _lock: self.writer.lock().unwrap_or_else(PoisonError::into_inner),
+            _lock: self.writer.locked(),
         }
     }
 
     /// Locks the checks for reading, without waiting for a reload. Hold the guard only briefly,
     /// because it blocks all other access.
     pub fn read(&self) -> MutexGuard<'_, Checks> {
-        self.checks.lock().unwrap_or_else(PoisonError::into_inner)
+        self.checks.locked()
     }
 }
 

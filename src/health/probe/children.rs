@@ -3,11 +3,12 @@
 
 use std::io;
 use std::process::{Child, ExitStatus};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 
 use rustix::process::{self, Pid, Signal, WaitOptions};
 
 use crate::net::sys;
+use crate::util::locks::Lock;
 
 static PROGRAMS: Mutex<Programs> = Mutex::new(Programs {
     starting: 0,
@@ -21,15 +22,11 @@ struct Programs {
     running: Vec<Pid>,
 }
 
-fn programs() -> MutexGuard<'static, Programs> {
-    PROGRAMS.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// Starts a program with `spawn` and registers it, so that only [`finish`] reaps it.
 pub(super) fn start(spawn: impl FnOnce() -> io::Result<Child>) -> io::Result<Child> {
-    programs().starting += 1;
+    PROGRAMS.locked().starting += 1;
     let child = spawn();
-    let mut programs = programs();
+    let mut programs = PROGRAMS.locked();
     programs.starting -= 1;
     programs.running.extend(child.iter().map(Pid::from_child));
     child
@@ -42,7 +39,7 @@ pub(super) fn finish(mut child: Child) -> io::Result<ExitStatus> {
     kill_group(group);
     let _ = child.kill(); // the program may have left its process group
     let status = child.wait();
-    programs().running.retain(|&it| it != group);
+    PROGRAMS.locked().running.retain(|&it| it != group);
     reap_orphans();
     status
 }
@@ -50,7 +47,12 @@ pub(super) fn finish(mut child: Child) -> io::Result<ExitStatus> {
 /// Kills the programs of all running checks. Call this before this process exits, because
 /// afterwards nothing would enforce their `timeout`.
 pub(in crate::health) fn kill_running_commands() {
-    programs().running.iter().copied().for_each(kill_group);
+    PROGRAMS
+        .locked()
+        .running
+        .iter()
+        .copied()
+        .for_each(kill_group);
 }
 
 fn kill_group(group: Pid) {
@@ -65,7 +67,7 @@ pub(crate) fn reap_orphans() {
     if !process::getpid().is_init() {
         return;
     }
-    let programs = programs();
+    let programs = PROGRAMS.locked();
     let is_orphan = |child: &Pid| programs.starting == 0 && !programs.running.contains(child);
     while let Some(orphan) = sys::ended_child().filter(is_orphan) {
         if process::waitpid(Some(orphan), WaitOptions::NOHANG).is_err() {

@@ -3,7 +3,7 @@
 
 use std::io::{self, ErrorKind, Read};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use rustix::io::Errno;
@@ -16,6 +16,7 @@ use ureq::unversioned::transport::{
 use ureq::{Agent, Error, RequestBuilder, Timeout};
 
 use crate::config::{HealthCheck, HttpCheck, HttpMethod, HttpStatuses, TargetAddr, quoted_bytes};
+use crate::util::locks::Lock;
 
 use super::connection::Connection;
 use super::tls::{TlsErrorExplainer, TlsSession};
@@ -236,7 +237,7 @@ impl Connector<()> for OneConnection {
         _: &ConnectionDetails<'_>,
         _: Option<()>,
     ) -> Result<Option<HttpTransport>, Error> {
-        let mut transport = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut transport = self.0.locked();
         Ok(transport.take())
     }
 }

@@ -12,8 +12,8 @@ mod tls_errors; // explains TLS errors in plain words
 mod udp; // ICMP errors and silent hosts, for groups with UDP sessions
 
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Mutex;
 use std::sync::atomic::AtomicUsize;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use rustix::io::Errno;
@@ -24,6 +24,7 @@ use crate::net::address::Endpoint;
 use crate::net::bind_source::SourceAddresses;
 use crate::net::proxy_protocol::{self, LOCAL_V2};
 use crate::util::clock::Clock;
+use crate::util::locks::Lock;
 
 use super::timing::{Deadline, Stopwatch};
 pub(super) use children::kill_running_commands;
@@ -304,7 +305,7 @@ impl Probe {
         // If the last run got no response, start the TCP connect that tests whether the server's
         // host is alive. This run will probably need that test too, and starting it alongside the
         // check saves time.
-        let was_silent = self.last_runs().was_silent;
+        let was_silent = self.last.locked().was_silent;
         let asked = was_silent.then(probe_host).flatten();
         let AddressResult { outcome, mut reply } =
             self.try_addresses(endpoints, udp, sources, clock);
@@ -321,7 +322,7 @@ impl Probe {
             reply = Reply::Missing;
         }
         if !matches!(outcome, Outcome::NotRun(_)) {
-            let mut last = self.last_runs();
+            let mut last = self.last.locked();
             (last.reply, last.was_silent) = (reply, is_silent);
         }
         match (outcome, watch.paused()) {
@@ -340,11 +341,7 @@ impl Probe {
     /// Returns the kind of response that the last run got from the server. The result is meaningful
     /// only if that run failed.
     pub fn last_reply(&self) -> Reply {
-        self.last_runs().reply
-    }
-
-    fn last_runs(&self) -> MutexGuard<'_, LastRuns> {
-        self.last.lock().unwrap_or_else(PoisonError::into_inner)
+        self.last.locked().reply
     }
 
     fn try_addresses(
@@ -425,7 +422,8 @@ impl Probe {
         let expects = steps.iter().any(|step| matches!(step, Step::Expect(_)));
         if !expects
             && self
-                .last_runs()
+                .last
+                .locked()
                 .awaits_icmp_rate_limit(address, self.fall, started)
         {
             return (Outcome::NotRun(NotRun::IcmpLimit).into(), false);
@@ -440,12 +438,13 @@ impl Probe {
             Outcome::NotRun(_) => return (outcome.into(), true),
             Outcome::Passed => {
                 let refused_at = sessions.and_then(|target| target.udp.refused_at());
-                self.last_runs()
+                self.last
+                    .locked()
                     .outcome_of_silence(address, started, refused_at)
                     .into()
             }
             Outcome::Failed(ref why) if why.is_icmp_error() => {
-                self.last_runs().note_error(address, why, clock.now());
+                self.last.locked().note_error(address, why, clock.now());
                 outcome.into()
             }
             Outcome::Failed(_) => AddressResult {

@@ -3,10 +3,11 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar, Mutex};
 use std::thread::{Builder, JoinHandle};
 use std::time::{Duration, Instant};
 
+use crate::util::locks::{Lock, ignore_poison};
 use crate::util::state_file;
 
 use super::{SavedState, encode};
@@ -72,7 +73,7 @@ impl Saver {
     /// Queues `states` for writing, replacing any states that are still waiting. Never blocks on
     /// the disk.
     pub fn save(&self, states: Vec<SavedState>) {
-        let mut request = self.shared.request();
+        let mut request = self.shared.request.locked();
         request.states = Some(states);
         request.is_new = true;
         drop(request);
@@ -84,7 +85,7 @@ impl Saver {
     /// # Errors
     /// Fails if the newest states could not be written.
     pub fn stop(self) -> Result<(), SaveError> {
-        self.shared.request().stop = true;
+        self.shared.request.locked().stop = true;
         self.shared.changed.notify_one();
         // Ignore a join error, because a panic in any thread ends the whole process.
         self.thread.join().unwrap_or(Ok(()))
@@ -93,16 +94,12 @@ impl Saver {
     /// Returns whether the last write has failed and its states are waiting for a retry.
     #[cfg(test)]
     pub fn is_waiting_to_retry(&self) -> bool {
-        let request = self.shared.request();
+        let request = self.shared.request.locked();
         request.states.is_some() && !request.is_new
     }
 }
 
 impl Shared {
-    fn request(&self) -> MutexGuard<'_, SaveRequest> {
-        self.request.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn run(&self) -> Result<(), SaveError> {
         let mut retry_at = None;
         loop {
@@ -127,7 +124,7 @@ impl Shared {
                         log::error!("{error}; trying again every {} s", RETRY.as_secs());
                     }
                     // Queue these states again for the retry, unless newer states have arrived.
-                    self.request().states.get_or_insert(states);
+                    self.request.locked().states.get_or_insert(states);
                 }
             }
         }
@@ -136,7 +133,7 @@ impl Shared {
     /// Blocks until there are new states, a stop is requested, or `retry_at` has passed. Returns
     /// the states to write, if any, and whether the thread should stop afterwards.
     fn next(&self, retry_at: Option<Instant>) -> (Option<Vec<SavedState>>, bool) {
-        let mut request = self.request();
+        let mut request = self.request.locked();
         loop {
             let left = retry_at.map(|at| at.saturating_duration_since(Instant::now()));
             if request.stop || request.is_new || left.is_some_and(|left| left.is_zero()) {
@@ -146,11 +143,11 @@ impl Shared {
             request = match left {
                 Some(left) => {
                     let waited = self.changed.wait_timeout(request, left);
-                    waited.unwrap_or_else(PoisonError::into_inner).0
+                    ignore_poison(waited).0
                 }
                 None => {
                     let waited = self.changed.wait(request);
-                    waited.unwrap_or_else(PoisonError::into_inner)
+                    ignore_poison(waited)
                 }
             };
         }

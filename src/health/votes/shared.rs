@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use crossbeam_channel::{Receiver, Sender, bounded};
@@ -13,6 +13,7 @@ use crate::health::check_id::CheckKey;
 use crate::health::streak::CheckState;
 use crate::stick_table::replicated::node::SharedPhase;
 use crate::util::clock::Millis;
+use crate::util::locks::Lock;
 
 use super::node::Disagreements;
 use super::offer::Offer;
@@ -187,8 +188,7 @@ impl SharedVotes {
     }
 
     pub(super) fn disagreements(&self) -> MutexGuard<'_, Disagreements> {
-        let disagreements = self.0.disagreements.lock();
-        disagreements.unwrap_or_else(PoisonError::into_inner)
+        self.0.disagreements.locked()
     }
 }
 

@@ -3,13 +3,14 @@
 use std::collections::HashSet;
 use std::io::{self, ErrorKind};
 use std::net::IpAddr;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::thread;
 use std::time::Instant;
 
 use super::pool::Pool;
 use super::{Change, DISCOVERY_INTERVAL, Entry, ResolvedName, Shared, Table, Use};
 use crate::util::clock::Clock;
+use crate::util::locks::{Lock, ignore_poison};
 
 /// Maximum number of idle resolver threads. Further idle threads exit.
 const MAX_FREE_THREADS: usize = 4;
@@ -57,7 +58,7 @@ impl Shared {
     /// Waits until a host name is due for a look-up, and marks the name as busy. Returns `None` if
     /// the calling thread should exit.
     fn next_due(self: &Arc<Self>) -> Option<Job> {
-        let mut table = self.table();
+        let mut table = self.table.locked();
         loop {
             if table.ended || table.free_threads > MAX_FREE_THREADS {
                 table.free_threads -= 1;
@@ -97,11 +98,11 @@ impl Shared {
             table = match wait {
                 Some(wait) => {
                     let waited = self.changed.wait_timeout(table, wait);
-                    waited.unwrap_or_else(PoisonError::into_inner).0
+                    ignore_poison(waited).0
                 }
                 None => {
                     let waited = self.changed.wait(table);
-                    waited.unwrap_or_else(PoisonError::into_inner)
+                    ignore_poison(waited)
                 }
             };
         }
@@ -118,7 +119,7 @@ impl Shared {
         found: io::Result<Vec<IpAddr>>,
     ) {
         let before = name.addresses();
-        let mut table = self.table();
+        let mut table = self.table.locked();
         table.free_threads += 1;
         table.busy_threads.retain(|&of, count| {
             *count -= usize::from(of == used);

@@ -14,7 +14,7 @@ mod system; // calls getaddrinfo
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io;
 use std::net::IpAddr;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar, Mutex};
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwapOption;
@@ -23,6 +23,7 @@ use self::pool::Pool;
 use crate::config::ServiceId;
 use crate::logging::RateLimit;
 use crate::util::clock::Clock;
+use crate::util::locks::{Lock, ignore_poison};
 
 /// A function that resolves a host name to its addresses. It may block.
 pub type Lookup = dyn Fn(&str) -> io::Result<Vec<IpAddr>> + Send + Sync;
@@ -191,7 +192,7 @@ impl Resolver {
     /// process. Those addresses apply until a look-up succeeds, and `resolve_first` does not wait
     /// for the name.
     pub(crate) fn get_or_add(&self, host: &str, known: &[IpAddr]) -> io::Result<Arc<ResolvedName>> {
-        let mut table = self.shared.table();
+        let mut table = self.shared.table.locked();
         if let Some(entry) = table.entries.get(host) {
             return Ok(Arc::clone(&entry.name));
         }
@@ -225,7 +226,7 @@ impl Resolver {
 
     /// Records the purpose of each host name. Call this before adding the names.
     pub(crate) fn set_uses(&self, uses: BTreeMap<String, Use>) {
-        let mut table = self.shared.table();
+        let mut table = self.shared.table.locked();
         for (host, entry) in &mut table.entries {
             // Leave names that are not in `uses` unchanged. The reloaded configuration lacks them,
             // but they are still needed if the reload fails.
@@ -247,7 +248,8 @@ impl Resolver {
     /// addresses.
     pub(crate) fn expect(&self, host: String, ip: IpAddr) {
         self.shared
-            .table()
+            .table
+            .locked()
             .expected
             .entry(host)
             .or_default()
@@ -258,12 +260,18 @@ impl Resolver {
     /// that the name has none. Returns `None` before the first answer, and while look-ups fail
     /// repeatedly.
     pub(crate) fn listing(&self, host: &str) -> Option<Vec<IpAddr>> {
-        self.shared.table().entries.get(host)?.listing.clone()
+        self.shared
+            .table
+            .locked()
+            .entries
+            .get(host)?
+            .listing
+            .clone()
     }
 
     /// Returns a warning for each host name that has more addresses than the limit allows.
     pub(crate) fn warnings(&self) -> BTreeSet<String> {
-        let table = self.shared.table();
+        let table = self.shared.table.locked();
         let over = table.entries.iter().filter(|(_, entry)| entry.has_too_many);
         let line = |(host, entry): (_, &Entry)| {
             format!(
@@ -277,7 +285,7 @@ impl Resolver {
     /// Schedules an early look-up of `host`, because one of its servers has failed and may have a
     /// new address. Look-ups of one name still begin at least [`ResolverSettings::suspect`] apart.
     pub fn refresh(&self, host: &str) {
-        let mut table = self.shared.table();
+        let mut table = self.shared.table.locked();
         let Some(entry) = table.entries.get_mut(host) else {
             return;
         };
@@ -301,14 +309,14 @@ impl Resolver {
     pub fn resolve_first(&self, timeout: Duration) -> Vec<String> {
         let clock = self.shared.clock;
         let deadline = clock.now() + timeout;
-        let mut table = self.shared.table();
+        let mut table = self.shared.table.locked();
         while table.entries.values().any(|entry| !entry.attempted) {
             let left = deadline.since(clock.now());
             if left.is_zero() {
                 break;
             }
             let waited = self.shared.changed.wait_timeout(table, left);
-            table = waited.unwrap_or_else(PoisonError::into_inner).0;
+            table = ignore_poison(waited).0;
         }
         let unresolved = |entry: &&Entry| entry.name.found.load().is_none();
         let mut hosts: Vec<_> = table
@@ -324,7 +332,7 @@ impl Resolver {
     /// Stops looking up the host names that are not in `used`. A `ResolvedName` that is still held
     /// elsewhere keeps its last addresses.
     pub fn retain(&self, used: &BTreeSet<String>) {
-        let mut table = self.shared.table();
+        let mut table = self.shared.table.locked();
         table.entries.retain(|host, _| used.contains(host));
     }
 }
@@ -333,14 +341,14 @@ impl Drop for Resolver {
     /// Signals the resolver's threads to exit after their current look-ups, without waiting for
     /// them.
     fn drop(&mut self) {
-        self.shared.table().ended = true;
+        self.shared.table.locked().ended = true;
         self.shared.changed.notify_all();
     }
 }
 
 impl std::fmt::Debug for Resolver {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let table = self.shared.table();
+        let table = self.shared.table.locked();
         f.debug_list().entries(table.entries.keys()).finish()
     }
 }
@@ -387,12 +395,6 @@ struct Entry {
     /// Whether the latest look-up of this name failed.
     failed_before: bool,
     warned: RateLimit,
-}
-
-impl Shared {
-    fn table(&self) -> MutexGuard<'_, Table> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@ use crossbeam_channel::{Receiver, Sender, unbounded};
 
 use super::lookups::shown;
 use super::*;
+use crate::util::locks::Lock;
 use std::thread;
 
 const LONG: Duration = Duration::from_secs(20);
@@ -159,7 +160,10 @@ fn a_name_that_becomes_suspect_during_a_look_up_is_looked_up_again() {
     };
     let names = Resolver::with(settings, Box::new(lookup), report_to(sender));
     names.get("a.test").unwrap();
-    while names.shared.table().entries["a.test"].begun.is_none() {
+    while names.shared.table.locked().entries["a.test"]
+        .begun
+        .is_none()
+    {
         thread::sleep(Duration::from_millis(1));
     }
     names.refresh("a.test");

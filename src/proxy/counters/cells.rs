@@ -11,7 +11,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::Hash;
 use std::ops::AddAssign;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use foldhash::fast::RandomState;
 
@@ -19,6 +19,7 @@ use crate::config::GroupId;
 use crate::net::address::Port;
 use crate::proxy::End;
 use crate::util::histogram::Histogram;
+use crate::util::locks::Lock;
 
 use super::handover::Named;
 use super::{CONNECT_BOUNDS_US, GroupCell, PortCell, SESSION_BOUNDS_US};
@@ -175,7 +176,7 @@ impl Cells {
     /// still uses is left for a later call.
     pub fn forget_groups(&self, is_gone: impl Fn(GroupId) -> bool) {
         const FORGOTTEN: (Option<GroupId>, usize) = (None, usize::MAX);
-        let mut cells = self.groups.lock();
+        let mut cells = self.groups.cells.locked();
         let by_key = Arc::make_mut(&mut cells.by_key);
         let mut unused = Vec::new();
         by_key.retain(|(id, _), cell| {
@@ -278,7 +279,7 @@ impl<K: Copy + Ord, C: Default> CellMap<K, C> {
     /// Returns a worker's counters for `key`, creating them on first use. Once there are `max_keys`
     /// keys, every further key gets the counters of the key `None`.
     pub fn get(&self, key: Option<K>, worker: usize) -> Arc<C> {
-        let mut cells = self.lock();
+        let mut cells = self.cells.locked();
         let mut same_key = cells.by_key.range((key, 0)..=(key, usize::MAX));
         let is_known = same_key.next().is_some();
         let has_own = is_known || cells.keys < self.max_keys;
@@ -296,11 +297,7 @@ impl<K: Copy + Ord, C: Default> CellMap<K, C> {
     }
 
     pub fn all(&self) -> Arc<ByKey<K, C>> {
-        Arc::clone(&self.lock().by_key)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, KnownCells<K, C>> {
-        self.cells.lock().unwrap_or_else(PoisonError::into_inner)
+        Arc::clone(&self.cells.locked().by_key)
     }
 }
 

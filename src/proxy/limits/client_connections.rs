@@ -6,12 +6,13 @@
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 use std::hash::BuildHasher;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 
 use crossbeam_utils::CachePadded;
 use foldhash::quality::RandomState;
 
 use crate::stick_table::ClientIp;
+use crate::util::locks::Lock;
 
 /// The number of separately locked parts of the table, so that workers seldom wait for each other.
 const SHARDS: usize = 64;
@@ -72,17 +73,13 @@ impl ClientConnections {
     /// Returns the number of clients that have counted connections.
     pub fn tracked(&self) -> u64 {
         let shards = self.shards.iter();
-        shards.map(|shard| locked(shard).len() as u64).sum()
+        shards.map(|shard| shard.locked().len() as u64).sum()
     }
 
     fn counts_of(&self, client: ClientIp) -> MutexGuard<'_, Counts> {
         let hash = self.hasher.hash_one(client);
-        locked(&self.shards[hash as usize % SHARDS])
+        self.shards[hash as usize % SHARDS].locked()
     }
-}
-
-fn locked(shard: &Mutex<Counts>) -> MutexGuard<'_, Counts> {
-    shard.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

@@ -15,7 +15,7 @@
 
 use std::hash::BuildHasher;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
 use crossbeam_utils::CachePadded;
@@ -24,6 +24,7 @@ use foldhash::quality::RandomState;
 use crate::config::PerSecond;
 use crate::stick_table::ClientIp;
 use crate::util::clock::Millis;
+use crate::util::locks::Lock;
 
 /// The number of token buckets for all clients together. They take 1.5 MiB, which is allocated on
 /// first use.
@@ -150,17 +151,14 @@ impl ClientRates {
             let shards = (0..SHARDS).map(|_| CachePadded::new(Mutex::new(Shard::new())));
             shards.collect()
         });
-        let shard = shards[hash as usize % SHARDS].lock();
-        (
-            shard.unwrap_or_else(PoisonError::into_inner),
-            (hash >> 32) as usize % SETS,
-        )
+        let shard = shards[hash as usize % SHARDS].locked();
+        (shard, (hash >> 32) as usize % SETS)
     }
 
     pub fn hand_over(&self, now: Millis) -> HandedRates {
         let mut full_at_ns = Vec::new();
         for shard in self.shards.get().into_iter().flatten() {
-            let mut shard = shard.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut shard = shard.locked();
             let now_ns = shard.advance(now);
             let used = shard
                 .sets

@@ -6,12 +6,13 @@
 //! sticks.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use super::MessageKey;
 use crate::stick_table::ClientIp;
 use crate::util::clock::Millis;
+use crate::util::locks::Lock;
 
 /// How long a client's latest SIP call is remembered. The call's media streams are expected to
 /// start within this time after its INVITE or the answer to it.
@@ -27,7 +28,7 @@ pub struct LatestCalls(Mutex<Halves>);
 
 impl LatestCalls {
     pub(super) fn note(&self, client: ClientIp, key: MessageKey, now: Millis) {
-        let [newer, older] = &mut *self.halves();
+        let [newer, older] = &mut *self.0.locked();
         if newer.len() == HALF {
             *older = std::mem::take(newer);
         }
@@ -35,12 +36,8 @@ impl LatestCalls {
     }
 
     pub(super) fn key_of(&self, client: ClientIp, now: Millis) -> Option<MessageKey> {
-        let halves = self.halves();
+        let halves = self.0.locked();
         let (key, at) = halves.iter().find_map(|it| it.get(&client))?;
         (now.since(*at) < REMEMBERED).then(|| key.clone())
-    }
-
-    fn halves(&self) -> MutexGuard<'_, Halves> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

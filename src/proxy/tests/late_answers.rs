@@ -3,6 +3,7 @@
 use std::io::{Read, Write};
 
 use super::*;
+use crate::util::locks::Lock;
 
 #[test]
 fn bytes_sent_before_the_answer_are_relayed() {
@@ -70,7 +71,10 @@ fn if_the_answer_is_outdated_when_a_slot_is_free_the_session_asks_again_and_keep
     rig.table.is_stale.store(true, Ordering::SeqCst);
     drop(open);
     let ticket = rig.table.ticket();
-    assert_eq!(rig.table.seen().slots, [None, None, Some(GroupId(0))]);
+    assert_eq!(
+        rig.table.seen.locked().slots,
+        [None, None, Some(GroupId(0))]
+    );
     // While it is routed again, the session keeps its old stick, and no other client gets its place
     // within `max_connections`.
     assert!(!rig.table.has("abandoned"));
@@ -116,7 +120,11 @@ fn a_queued_client_is_sent_elsewhere_only_if_the_table_says_so() {
     rig.await_workers();
     drop(open);
     let served = rig.accept();
-    assert_eq!(rig.table.seen().slots.len(), 2, "nobody has asked again");
+    assert_eq!(
+        rig.table.seen.locked().slots.len(),
+        2,
+        "nobody has asked again"
+    );
     let next = rig.connect();
     rig.let_through();
     rig.await_queue();

@@ -7,7 +7,7 @@ mod view;
 use std::collections::{HashMap, VecDeque};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use crate::config::{self, GroupId, KeyType, ProcessSettings};
@@ -15,6 +15,7 @@ use crate::groups::{GroupCounters, GroupRegistry, Groups, SharedStatus, StickId}
 use crate::stick_table::route::{Assignment, Route, StickTable};
 use crate::stick_table::{EntryRef, Refusal, RouteRequest, Stale, Ticket, UsedEntry};
 use crate::util::clock::{Clock, Millis};
+use crate::util::locks::Lock;
 use crate::util::watched_loops::WatchedLoops;
 
 use super::*;
@@ -45,19 +46,15 @@ struct Seen {
 }
 
 impl LateTable {
-    fn seen(&self) -> MutexGuard<'_, Seen> {
-        self.seen.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn has(&self, call: &'static str) -> bool {
-        self.seen().calls.contains(&call)
+        self.seen.locked().calls.contains(&call)
     }
 
     /// Waits for the proxy's next routing request, and returns its ticket.
     fn ticket(&self) -> Ticket {
         let mut ticket = None;
         wait_for("a request", || {
-            ticket = self.seen().tickets.pop_front();
+            ticket = self.seen.locked().tickets.pop_front();
             ticket.is_some()
         });
         ticket.expect("waited for")
@@ -75,7 +72,7 @@ impl StickTable for LateTable {
         EntryRef::STALE
     }
     fn route(&self, ask: &RouteRequest<'_>) -> Route {
-        let mut seen = self.seen();
+        let mut seen = self.seen.locked();
         seen.slots.push(ask.slot_in);
         seen.tickets.push_back(ask.ticket);
         Route::Wait
@@ -90,11 +87,11 @@ impl StickTable for LateTable {
         false
     }
     fn established(&self, _: EntryRef, _: &Groups, _: Millis) -> Result<(), Stale> {
-        self.seen().calls.push("established");
+        self.seen.locked().calls.push("established");
         Ok(())
     }
     fn connect_failed(&self, ask: &RouteRequest<'_>, _: Assignment, _: &[StickId]) -> Route {
-        let mut seen = self.seen();
+        let mut seen = self.seen.locked();
         seen.calls.push("connect_failed");
         if !self.may_move.load(Ordering::SeqCst) {
             return Route::Refuse(Refusal::ConnectFailed);
@@ -103,10 +100,10 @@ impl StickTable for LateTable {
         Route::Wait
     }
     fn abandoned(&self, _: EntryRef, _: Millis) {
-        self.seen().calls.push("abandoned");
+        self.seen.locked().calls.push("abandoned");
     }
     fn closed(&self, _: EntryRef, _: Millis) {
-        self.seen().calls.push("closed");
+        self.seen.locked().calls.push("closed");
     }
 }
 

@@ -7,7 +7,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use crossbeam_channel::{Receiver, Sender};
 use mio::{Poll, Waker};
@@ -20,6 +20,7 @@ use crate::proxy::sockets::udp_ports::UdpPort;
 use crate::proxy::udp::Need;
 use crate::stick_table::Ticket;
 use crate::stick_table::route::Route;
+use crate::util::locks::Lock;
 
 use super::Worker;
 use super::arena::{SessionId, Subject};
@@ -125,7 +126,7 @@ impl WorkerHandle {
 
     /// Sends a message to the worker. Blocks only for a short lock.
     pub fn send(&self, message: Message) {
-        let mut messages = self.messages.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut messages = self.messages.locked();
         messages.push(message);
         let is_first = messages.len() == 1;
         drop(messages);
@@ -138,7 +139,7 @@ impl WorkerHandle {
 
     /// Removes and returns all pending messages.
     pub fn receive(&self) -> Vec<Message> {
-        std::mem::take(&mut *self.messages.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut *self.messages.locked())
     }
 
     /// Makes the worker apply the groups' statuses to its open connections. Never blocks.

@@ -2,7 +2,6 @@
 //! drain.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::PoisonError;
 use std::time::{Duration, Instant};
 
 use serde::Serialize;
@@ -23,6 +22,7 @@ use crate::stats::response::Response;
 #[cfg(test)]
 use crate::stats::spec::document::{Busy, Refused};
 use crate::stick_table::KeyParts;
+use crate::util::locks::Lock;
 
 /// The number of targets after which a page of groups ends. Each target of a health check is
 /// weighted as 16 targets, because it is listed with its history of results.
@@ -423,10 +423,7 @@ impl Statistics {
     /// is not subtracted, because a client may have renewed its stick since, and the API promises
     /// an upper bound.
     fn last_stick_expiry(&self, group: &groups::Group, generation: &Generation) -> Duration {
-        let mut expiries = self
-            .last_stick_expiries
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut expiries = self.last_stick_expiries.locked();
         let is_recent = |(at, _): &(Instant, _)| at.elapsed() < EXPIRIES_LIFETIME;
         if !expiries.0.as_ref().is_some_and(is_recent) {
             let groups = generation.groups.iter();

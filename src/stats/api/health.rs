@@ -1,7 +1,7 @@
 //! Serves `/api/v1/health`, which reports whether this node is healthy, with reasons and warnings.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use serde::Serialize;
@@ -23,6 +23,7 @@ use crate::stats::response::Response;
 use crate::stats::spec::document::Refused;
 use crate::util::clock::Millis;
 use crate::util::counted;
+use crate::util::locks::Lock;
 use crate::util::node_hosts::with_hosts;
 
 /// The maximum number of lines about one kind of problem. An extra line gives the number of omitted
@@ -200,7 +201,7 @@ impl Statistics {
         warnings.extend(full_services(generation));
         warnings.extend(full_groups(generation));
         let now = Instant::now();
-        let recent = self.recent_problems();
+        let recent = self.recent_problems.locked();
         let recent = RecentProblem::ALL
             .into_iter()
             .filter(|&problem| recent.include(problem, now));
@@ -227,22 +228,16 @@ impl Statistics {
             RecentProblem::GroupFull => proxy.ended(End::GroupFull) + proxy.ended(End::QueueFull),
             RecentProblem::LocalError => proxy.ended(End::LocalError),
         };
-        self.recent_problems().update(count, Instant::now());
+        self.recent_problems.locked().update(count, Instant::now());
     }
 
     /// Samples the counter of each `RecentProblem` without raising warnings. Call this after an
     /// upgrade, so that counts inherited from the old process are not reported as new problems.
     pub(super) fn dismiss_past_problems(&self) {
         self.note_recent_problems();
-        for (_, grew_at) in &mut self.recent_problems().0 {
+        for (_, grew_at) in &mut self.recent_problems.locked().0 {
             *grew_at = None;
         }
-    }
-
-    fn recent_problems(&self) -> MutexGuard<'_, RecentProblems> {
-        self.recent_problems
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -1,7 +1,7 @@
 //! Serves `/api/v1/`, which gives an overview of the node: version, uptime and totals.
 
 use std::collections::BTreeMap;
-use std::sync::{MutexGuard, PoisonError};
+use std::sync::MutexGuard;
 use std::time::SystemTime;
 
 use serde::Serialize;
@@ -19,6 +19,7 @@ use crate::stats::response::Response;
 use crate::stats::spec::document::{Busy, Refused};
 use crate::stick_table::save;
 use crate::util::event_log::Timestamp;
+use crate::util::locks::Lock;
 
 /// Shows an overview of the node
 ///
@@ -333,7 +334,7 @@ impl Statistics {
     }
 
     pub(super) fn reloads(&self) -> MutexGuard<'_, Reloads> {
-        self.reloads.lock().unwrap_or_else(PoisonError::into_inner)
+        self.reloads.locked()
     }
 
     /// Records the result of a reload. `Ok` holds the changes that were applied, and `Err` the

@@ -1,13 +1,15 @@
 //! Reads the resource usage of this process from the kernel, for the field `process` of `/api/v1/`.
 
 use std::fs;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use rustix::process::{Resource, getrlimit};
 use serde::Serialize;
 #[cfg(test)]
 use utoipa::ToSchema;
+
+use crate::util::locks::Lock;
 
 /// Clock ticks per second in `/proc` (`USER_HZ`), the same on every Linux.
 const TICKS_PER_SECOND: f64 = 100.0;
@@ -64,7 +66,7 @@ fn open_descriptors() -> u64 {
 
 fn recently_listed_descriptors() -> u64 {
     static LAST: Mutex<Option<(Instant, u64)>> = Mutex::new(None);
-    let mut last = LAST.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut last = LAST.locked();
     match *last {
         Some((at, count)) if at.elapsed() < COUNT_LIFETIME => count,
         _ => {

@@ -20,7 +20,7 @@
 //! all its earlier connections.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 
 use tcpffee_raft::ids::{Index, LogTime, NodeId};
 
@@ -34,6 +34,7 @@ use super::state::{Now, Sender, TableState};
 use crate::stick_table::listing::ListedEntry;
 use crate::stick_table::store::StoredEntry;
 use crate::stick_table::{Key, Visits};
+use crate::util::locks::Lock;
 
 /// The number of sticks that a full table prepares for eviction at once, before their room is
 /// needed. For each of them, all nodes are asked whether the client has open connections.
@@ -77,7 +78,7 @@ impl IdleChecks {
         if before == now {
             return;
         }
-        let mut marked = self.lock();
+        let mut marked = self.0.locked();
         before.map(|before| marked.entries.remove(&before));
         if let (Some(mark), Some(entry)) = (now, after) {
             let asked = (entry.key().to_key(), entry.version);
@@ -87,15 +88,11 @@ impl IdleChecks {
 
     /// Records that `node` has answered all idle checks up to the log index `upto`.
     pub fn checked(&self, node: NodeId, upto: Index) {
-        self.lock().checked.insert(node, upto);
+        self.0.locked().checked.insert(node, upto);
     }
 
     pub fn clear(&self) {
-        *self.lock() = Marked::default();
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Marked> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.0.locked() = Marked::default();
     }
 }
 
@@ -113,7 +110,7 @@ impl Replica {
         // Read the applied index before the list of sticks to check. A log entry that is being
         // applied right now may not have added all its sticks to that list yet.
         let upto = self.applied();
-        let marked = self.idle_checks.lock();
+        let marked = self.idle_checks.0.locked();
         let checked = marked.checked.get(&node).copied().unwrap_or_default();
         if checked >= upto {
             return None;

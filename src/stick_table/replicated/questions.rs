@@ -4,13 +4,14 @@
 //! them, and is treated as a node that did not answer.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 
 use tcpffee_raft::ids::NodeId;
 
 use super::agreed::Agreed;
 use super::node::Identity;
 use crate::stick_table::question::Question;
+use crate::util::locks::Lock;
 
 /// The maximum number of stored [`Question`]s, which are operators' requests about the open
 /// connections of each node. Beyond this number, the oldest question is dropped.
@@ -40,7 +41,7 @@ pub(super) struct Due {
 
 impl Questions {
     pub fn ask(&self, id: u64, question: Question, agreed: &Agreed) {
-        let mut all = self.lock();
+        let mut all = self.0.locked();
         if all.len() == MAX_QUESTIONS {
             all.pop_front();
         }
@@ -57,7 +58,7 @@ impl Questions {
     /// Transfers the open questions of `node` from its `old` process to its `new` process, which
     /// has taken over the connections in an upgrade.
     pub fn transfer_to_new_process(&self, node: NodeId, old: u64, new: u64) {
-        for asked in self.lock().iter_mut() {
+        for asked in self.0.locked().iter_mut() {
             if asked.boots.get(&node) == Some(&old) {
                 asked.boots.insert(node, new);
             }
@@ -88,14 +89,15 @@ impl Questions {
             question: asked.question.clone(),
             found: asked.own,
         };
-        self.lock().iter().filter(is_due).map(due).collect()
+        self.0.locked().iter().filter(is_due).map(due).collect()
     }
 
     fn with<T>(&self, id: u64, act: impl FnOnce(&mut Asked) -> T) -> Option<T> {
-        self.lock().iter_mut().rev().find(|it| it.id == id).map(act)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, VecDeque<Asked>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0
+            .locked()
+            .iter_mut()
+            .rev()
+            .find(|it| it.id == id)
+            .map(act)
     }
 }

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::ops::DerefMut;
 use std::sync::atomic::{AtomicU16, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use arc_swap::{ArcSwap, Guard};
 use crossbeam_utils::CachePadded;
@@ -24,6 +24,7 @@ use crate::stick_table::store::{KeyHasher, SHARDS, StoredEntry, shard_of};
 use crate::stick_table::{ClientIp, Counts, Key, KeyRef, Visits};
 use crate::util::bell::Bell;
 use crate::util::clock::Millis;
+use crate::util::locks::Lock;
 
 /// One node's copy of the cluster's stick table, as far as the node has applied the log.
 #[derive(Debug)]
@@ -96,7 +97,7 @@ impl Sharded for Replica {
 
     fn lock(&self, shard: usize) -> impl DerefMut<Target = Shard> {
         let shard = &self.shards[shard];
-        shard.lock().unwrap_or_else(PoisonError::into_inner)
+        shard.locked()
     }
 
     /// Returns the current log time and ignores the caller's clock, because replicated sticks
@@ -251,7 +252,7 @@ impl Replica {
     /// Returns the table's statistics since the start of the log. `hits` is always 0, because each
     /// node counts its own hits. `refusals` counts the new clients that found the table full.
     pub fn counts(&self) -> Counts {
-        *self.counts.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.counts.locked()
     }
 
     /// Returns the memory currently used for copies of sticks that changed while a snapshot was
@@ -268,7 +269,7 @@ impl Replica {
     /// Publishes the last applied log index, its log time and the table's statistics to the
     /// workers.
     pub(super) fn set_applied(&self, index: Index, time: LogTime, counts: Counts) {
-        *self.counts.lock().unwrap_or_else(PoisonError::into_inner) = counts;
+        *self.counts.locked() = counts;
         self.time_ms.store(time.0, Ordering::Release);
         self.applied.store(index.0, Ordering::Release);
     }

@@ -2,12 +2,13 @@
 //! thread.
 
 use std::ops::ControlFlow;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::thread::Thread;
 
 use crate::stick_table::Key;
 use crate::stick_table::store::{SHARDS, SLOTS_PER_LOCK};
+use crate::util::locks::Lock;
 
 use super::Table;
 use super::entry::{Entry, EntryState};
@@ -27,7 +28,7 @@ impl JournalSignal {
         if self.is_set.load(Ordering::Acquire) || self.is_set.swap(true, Ordering::AcqRel) {
             return;
         }
-        let thread = self.thread.lock().unwrap_or_else(PoisonError::into_inner);
+        let thread = self.thread.locked();
         if let Some(thread) = &*thread {
             thread.unpark();
         }
@@ -39,7 +40,7 @@ impl Table {
     /// some. `None` stops the queueing.
     pub(super) fn set_journal_thread(&self, thread: Option<Thread>) {
         let signal = &self.journal_signal;
-        let mut current = signal.thread.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut current = signal.thread.locked();
         for cell in &self.shards {
             cell.lock().has_journal = thread.is_some();
         }

@@ -29,7 +29,7 @@ pub(super) mod shard;
 
 use std::ops::DerefMut;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use crossbeam_utils::CachePadded;
@@ -49,6 +49,7 @@ use super::{
     Standing, UsedEntry, Visits,
 };
 use crate::stick_table::route::{Assignment, Route, StickTable};
+use crate::util::locks::Lock;
 use entry::EntryState;
 pub(super) use fallback::Use;
 pub use handover::TableCopy;
@@ -110,7 +111,7 @@ type LockedShard<'t> = MutexGuard<'t, Shard>;
 
 impl ShardCell {
     pub fn lock(&self) -> LockedShard<'_> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.locked()
     }
 }
 
@@ -162,7 +163,7 @@ impl Table {
 
     /// Works like [`Table::apply`], but with a separate `expiration` for each service.
     pub(crate) fn configure(&self, settings: Settings, expirations: Expirations) {
-        let mut current = self.settings.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut current = self.settings.locked();
         for cell in &self.shards {
             cell.lock().apply(settings, expirations.clone());
         }
@@ -172,18 +173,11 @@ impl Table {
 
     /// Returns the table's current settings.
     pub fn settings(&self) -> Settings {
-        self.settings
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .0
+        self.settings.locked().0
     }
 
     pub(super) fn expirations(&self) -> Expirations {
-        self.settings
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .1
-            .clone()
+        self.settings.locked().1.clone()
     }
 
     /// Returns the number of sticks, including expired sticks that were not removed yet.

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use crossbeam_utils::CachePadded;
 
@@ -15,6 +15,7 @@ use crate::stick_table::shares::Share;
 use crate::stick_table::store::{SHARDS, Store};
 use crate::stick_table::{Expirations, Visits};
 use crate::util::clock::Millis;
+use crate::util::locks::Lock;
 
 /// A service's stick counts and oldest idle times, which can be read without locking a shard.
 #[derive(Debug)]
@@ -47,7 +48,7 @@ pub(in crate::stick_table) struct Summaries(Mutex<BTreeMap<ServiceId, Arc<Summar
 
 impl Summaries {
     pub(super) fn of(&self, service: ServiceId) -> Arc<Summary> {
-        Arc::clone(self.lock().entry(service).or_default())
+        Arc::clone(self.0.locked().entry(service).or_default())
     }
 
     pub fn shares(&self) -> Vec<Share> {
@@ -62,15 +63,11 @@ impl Summaries {
                 unanswered,
             }
         };
-        self.lock().iter().map(share).collect()
+        self.0.locked().iter().map(share).collect()
     }
 
     pub(super) fn forget_unused(&self) {
-        self.lock().retain(|_, it| Arc::strong_count(it) > 1);
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<ServiceId, Arc<Summary>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.locked().retain(|_, it| Arc::strong_count(it) > 1);
     }
 }
 

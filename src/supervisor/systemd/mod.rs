@@ -19,13 +19,15 @@ pub mod watchdog;
 use std::ffi::OsString;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, Once, PoisonError};
+use std::sync::{Arc, Mutex, Once};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
 
 use notify::{Message, NotifySocket};
+
+use crate::util::locks::Lock;
 
 /// The extra time that each `EXTEND_TIMEOUT_USEC` message requests from the service manager.
 /// Several messages are sent within this time, so one late message does no harm.
@@ -168,7 +170,7 @@ impl ServiceManager {
     /// empty text removes the notice.
     pub fn set_stuck(&self, stuck: String) {
         if let Some(connection) = &self.connection {
-            connection.status().stuck = stuck;
+            connection.status.locked().stuck = stuck;
             connection.send(None, |message| message, true);
         }
     }
@@ -204,7 +206,7 @@ impl Connection {
         if self.is_silent.load(Ordering::SeqCst) {
             return;
         }
-        let mut status = self.status();
+        let mut status = self.status.locked();
         if let Some(text) = text {
             text.clone_into(&mut status.text);
         }
@@ -222,10 +224,6 @@ impl Connection {
                 );
             });
         }
-    }
-
-    fn status(&self) -> MutexGuard<'_, Status> {
-        self.status.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

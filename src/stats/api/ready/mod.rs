@@ -14,7 +14,7 @@ mod facts; // collects the inputs of the decision from the running process
 #[cfg(test)]
 mod tests;
 
-use std::sync::{MutexGuard, PoisonError};
+use std::sync::MutexGuard;
 
 use serde::{Deserialize, Serialize};
 use tcpffee_raft::ids::NodeId;
@@ -33,6 +33,7 @@ use crate::stats::response::Response;
 #[cfg(test)]
 use crate::stats::spec::document::Refused;
 use crate::util::clock::Millis;
+use crate::util::locks::Lock;
 use decision::{History, NotReady, Source};
 
 /// Reports whether this node should get the traffic
@@ -180,8 +181,7 @@ impl Statistics {
     }
 
     pub(super) fn readiness(&self) -> MutexGuard<'_, Readiness> {
-        let readiness = self.readiness.lock();
-        readiness.unwrap_or_else(PoisonError::into_inner)
+        self.readiness.locked()
     }
 
     fn explain(&self, why: NotReady) -> Vec<String> {

@@ -40,7 +40,7 @@ mod transitions; // carries out changes of the node's phase
 #[cfg(test)]
 mod tests;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use tcpffee_raft::ids::NodeId;
 use tcpffee_raft::lease::LeaseReader;
@@ -261,8 +261,4 @@ impl std::fmt::Debug for Node {
             .field("identity", &self.cx.identity)
             .finish_non_exhaustive()
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -6,7 +6,7 @@
 
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -19,12 +19,13 @@ use crate::stick_table::Key;
 use crate::stick_table::replicated::codec::encode;
 use crate::stick_table::replicated::ops::{Batch, BatchResult, Op, Outcome};
 use crate::stick_table::standalone::Use;
+use crate::util::locks::Lock;
 
+use super::Node;
 use super::context::Context;
 use super::records::{LookupKind, Waiter};
 use super::reports::Report;
 use super::stats::{Latency, count};
-use super::{Node, lock};
 
 /// While this many batches are unanswered, new operations collect in the queue until an answer
 /// arrives or the next tick runs. Batching matters because each batch costs every node a write, a
@@ -150,14 +151,14 @@ impl Proposer {
     }
 
     pub fn push(&self, queued: QueuedOp) {
-        self.lock().waiting.push_back(queued);
+        self.queue.locked().waiting.push_back(queued);
         self.cx.replica.bell.ring();
     }
 
     /// Takes the next batch from the queue, and counts it as unanswered. Returns `None` if the
     /// queue is empty, or if `limit` batches are unanswered already.
     fn next_batch(&self, limit: usize) -> Option<Vec<QueuedOp>> {
-        let mut state = self.lock();
+        let mut state = self.queue.locked();
         if state.waiting.is_empty() || state.unanswered >= limit {
             return None;
         }
@@ -168,12 +169,8 @@ impl Proposer {
 
     /// Returns the number of queued operations and the number of unanswered batches.
     pub fn lengths(&self) -> (usize, usize) {
-        let state = self.lock();
+        let state = self.queue.locked();
         (state.waiting.len(), state.unanswered)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, QueueState> {
-        lock(&self.queue)
     }
 
     /// Proposes the queued operations now, unless an earlier batch is still unanswered. In that
@@ -195,7 +192,7 @@ impl Proposer {
     /// Proposes a batch immediately, bypassing the queue, even if this process is not registered in
     /// the log yet.
     pub fn propose_now(&self, batch: Vec<QueuedOp>) {
-        self.lock().unanswered += 1;
+        self.queue.locked().unanswered += 1;
         self.propose(batch);
     }
 
@@ -261,7 +258,7 @@ impl Proposer {
         };
         self.cx.quorum.proposal_done(number, answer.is_ok(), now);
         {
-            let mut queue = self.lock();
+            let mut queue = self.queue.locked();
             queue.unanswered = queue.unanswered.saturating_sub(1);
         }
         match answer {

@@ -15,10 +15,10 @@ use std::time::Duration;
 
 use tcpffee_raft::ids::NodeTime;
 
-use super::lock;
 use super::phase::Leader;
 use super::runtime::Runtime;
 use crate::util::clock::Millis;
+use crate::util::locks::Lock;
 
 /// The tolerance between the two clocks of a [`Moment`]. If they drift apart by no more than this,
 /// the process is not considered to have been paused.
@@ -101,7 +101,7 @@ impl Quorum {
     /// Records that a proposal was sent at `now`. Returns the number to pass to
     /// [`Quorum::proposal_done`].
     pub fn proposed(&self, now: Millis) -> u64 {
-        let mut seen = lock(&self.seen);
+        let mut seen = self.seen.locked();
         let number = seen.next_number;
         seen.next_number += 1;
         seen.proposals.insert(number, now);
@@ -111,7 +111,7 @@ impl Quorum {
     /// Records that a proposal has finished. `is_answered` is `false` if it failed without an
     /// answer.
     pub fn proposal_done(&self, number: u64, is_answered: bool, now: Millis) {
-        let mut seen = lock(&self.seen);
+        let mut seen = self.seen.locked();
         seen.proposals.remove(&number);
         if is_answered {
             seen.answered_at = now;
@@ -120,7 +120,7 @@ impl Quorum {
 
     /// Returns whether any proposal is still waiting for an answer.
     pub fn has_proposals(&self) -> bool {
-        !lock(&self.seen).proposals.is_empty()
+        !self.seen.locked().proposals.is_empty()
     }
 
     /// Returns whether a leader answers; `timeout` is `no_quorum_after`. Only an answer after
@@ -132,7 +132,7 @@ impl Quorum {
         since: Millis,
         timeout: Duration,
     ) -> Leader {
-        let mut seen = lock(&self.seen);
+        let mut seen = self.seen.locked();
         if has_lease {
             seen.leased_at = now.running;
         }

@@ -13,9 +13,9 @@ use tcpffee_raft::ids::{Index, LogTime};
 use crate::stick_table::replicated::entry::EntryState;
 use crate::stick_table::replicated::ops::{Op, Outcome};
 use crate::stick_table::{Key, KeyRef};
+use crate::util::locks::Lock;
 
 use super::context::Context;
-use super::lock;
 use super::proposals::{POLL_INTERVAL, Proposer, Purpose, QueuedOp, Sending};
 use super::records::{Hold, LocalEntry, RECORDS_PER_LOCK, Records, Shard};
 use super::stats::count;
@@ -61,10 +61,10 @@ impl Reports {
     /// the log yet.
     pub fn report_all(&self) {
         for shard in self.records.shards() {
-            let mut due = std::mem::take(&mut lock(shard).due);
+            let mut due = std::mem::take(&mut shard.locked().due);
             while !due.is_empty() {
                 let some = due.split_off(due.len().saturating_sub(RECORDS_PER_LOCK as usize));
-                let mut shard = lock(shard);
+                let mut shard = shard.locked();
                 for slot in some {
                     self.report(&mut shard, slot);
                 }
@@ -82,7 +82,7 @@ impl Reports {
         }
         let mut waiting = 0;
         for shard in self.records.shards() {
-            let mut shard = lock(shard);
+            let mut shard = shard.locked();
             while let Some(slot) = shard.first_uses.pop() {
                 if let Some(record) = shard.record_mut(slot)
                     && let Some(entry) = &mut record.entry

@@ -3,12 +3,13 @@
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
 use crate::stick_table::Table;
 use crate::util::clock::{Clock, in_ms};
+use crate::util::locks::Lock;
 use crate::util::state_file;
 use crate::util::watched_loops::WatchedLoops;
 
@@ -206,7 +207,7 @@ impl Drop for TableSaver {
 
 impl Shared {
     pub fn requests(&self) -> MutexGuard<'_, Vec<SaveRequest>> {
-        self.requests.lock().unwrap_or_else(PoisonError::into_inner)
+        self.requests.locked()
     }
 
     /// Records a successful full save if `error` is `None`, and otherwise a failed full save or
@@ -217,8 +218,7 @@ impl Shared {
             Some(_) => &self.save_failures,
         };
         counter.fetch_add(1, Ordering::Relaxed);
-        let last_error = self.last_error.lock();
-        *last_error.unwrap_or_else(PoisonError::into_inner) = error;
+        *self.last_error.locked() = error;
     }
 }
 
@@ -250,7 +250,6 @@ impl SaveStatus {
     /// Returns the error of the last failed full save or journal sync. Returns `None` once a full
     /// save has succeeded.
     pub fn last_error(&self) -> Option<String> {
-        let error = self.0.last_error.lock();
-        error.unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.last_error.locked().clone()
     }
 }

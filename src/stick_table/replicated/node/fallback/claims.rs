@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use tcpffee_raft::ids::{Index, LogTime};
 
-use super::{Absence, Contact, Fallback, lock};
+use super::{Absence, Contact, Fallback};
 use crate::groups::StickId;
 use crate::logging::RateLimit;
 use crate::stick_table::listing::ListedEntry;
@@ -26,6 +26,7 @@ use crate::stick_table::standalone::Use;
 use crate::stick_table::store::StoredEntry;
 use crate::stick_table::{Cursor, Key, KeyRef};
 use crate::util::clock::in_ms;
+use crate::util::locks::Lock;
 
 /// Limits on the number of queued operations and on the number of unanswered batches. At either
 /// limit, this node pauses adding the clients that it served without a leader to the log. Otherwise
@@ -131,7 +132,7 @@ impl Claims {
             ClaimProgress::Claiming(None) if !self.fallback.has_claims() => {
                 ClaimProgress::Expiring(Cursor::START)
             }
-            ClaimProgress::Claiming(None) if lock(&self.claims_out).is_empty() => {
+            ClaimProgress::Claiming(None) if self.claims_out.locked().is_empty() => {
                 ClaimProgress::Claiming(Some(Cursor::START))
             }
             ClaimProgress::Expiring(from) => match self.expire_some(from, absence, contact) {
@@ -182,7 +183,7 @@ impl Claims {
             self.fallback.table.remove_stick(used.key.as_ref(), now);
             return;
         }
-        if !lock(&self.claims_out).insert(used.key.clone()) {
+        if !self.claims_out.locked().insert(used.key.clone()) {
             return;
         }
         if self.fallback.had_majority() {
@@ -233,7 +234,7 @@ impl Claims {
             self.push_claim(used, u64::MAX, Some(LogTime(claimed_at)));
             return false;
         }
-        lock(&self.claims_out).remove(&claimed.key);
+        self.claims_out.locked().remove(&claimed.key);
         matches!(next, AfterClaim::LogAnswers)
     }
 

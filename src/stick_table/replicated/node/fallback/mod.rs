@@ -25,9 +25,9 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tcpffee_raft::ids::{Index, LogTime};
 
+use super::Phase;
 use super::context::Context;
 use super::records::{Records, Shard};
-use super::{Phase, lock};
 use crate::config::{Balance, ProcessSettings, StickTableFull};
 use crate::groups::StickId;
 use crate::stick_table::listing::{Shard as _, Sharded};
@@ -39,6 +39,7 @@ use crate::stick_table::{
     Client, ClientIp, Cursor, Expirations, Key, KeyRef, Settings, Table, Visits,
 };
 use crate::util::clock::{Millis, in_ms};
+use crate::util::locks::Lock;
 
 pub(super) use claims::{ClaimProgress, Claims};
 
@@ -155,7 +156,7 @@ impl Fallback {
         // before the table was loaded.
         self.link_records(false, now);
         let absence = absence.or((self.table.entries() > 0).then_some(Absence::UNKNOWN));
-        *lock(&self.state) = State {
+        *self.state.locked() = State {
             absence,
             since: now,
             crashed_at: (!was_clean).then_some(now),
@@ -212,7 +213,7 @@ impl Fallback {
     }
 
     fn state(&self) -> State {
-        *lock(&self.state)
+        *self.state.locked()
     }
 
     /// Returns whether the fallback table may be in use. If this is `false`, the table is empty and
@@ -258,7 +259,7 @@ impl Fallback {
         if !self.cx.has_lease() {
             return None;
         }
-        let mut state = lock(&self.state);
+        let mut state = self.state.locked();
         let (since, absence) = (state.since, state.absence);
         Some(*state.contact.get_or_insert_with(|| {
             let (at, log_time) = (self.cx.runtime.running_time(), self.cx.replica.time());
@@ -280,7 +281,7 @@ impl Fallback {
     pub(super) fn begin(&self, leave_log: impl FnOnce()) {
         let (replica, now) = (&self.cx.replica, self.cx.runtime.running_time());
         {
-            let mut state = lock(&self.state);
+            let mut state = self.state.locked();
             let serial = replica.next_serial();
             state.absence.take_if(|it| *it == Absence::UNKNOWN);
             (state.since, state.contact) = (now, None);
@@ -315,7 +316,7 @@ impl Fallback {
     /// leader.
     pub(super) fn lapse_if_due(&self) {
         let expirations = self.table.expirations();
-        let mut state = lock(&self.state);
+        let mut state = self.state.locked();
         let alone_ms = in_ms(self.cx.runtime.running_time().since(state.since));
         let Some(absence) = &mut state.absence else {
             return;
@@ -345,9 +346,9 @@ impl Fallback {
     /// Clears the state from serving without a leader. Call this once the log has all clients of
     /// the fallback table.
     fn end_absence(&self) {
-        *lock(&self.unapplied) = HashMap::new();
+        *self.unapplied.locked() = HashMap::new();
         self.forget_replaced();
-        let mut state = lock(&self.state);
+        let mut state = self.state.locked();
         (state.absence, state.crashed_at) = (None, None);
         drop(state);
         self.cx.runtime.phase_changed();
@@ -387,7 +388,7 @@ impl Fallback {
         let has_ended = self.ended_clients();
         let mut sticks: BTreeMap<StickId, u64> = BTreeMap::new();
         for shard in self.records.shards() {
-            let mut shard = lock(shard);
+            let mut shard = shard.locked();
             let before = std::mem::take(&mut shard.replaced);
             shard
                 .replaced
@@ -456,7 +457,7 @@ impl Fallback {
 
     fn forget_replaced(&self) {
         for shard in self.records.shards() {
-            let mut shard = lock(shard);
+            let mut shard = shard.locked();
             (shard.replaced, shard.removed) = Default::default();
         }
     }

@@ -4,12 +4,13 @@
 
 use std::collections::{HashMap, HashSet};
 
-use super::{Absence, Fallback, lock};
+use super::{Absence, Fallback};
 use crate::groups::StickId;
 use crate::stick_table::replicated::entry::EntryState;
 use crate::stick_table::replicated::ops::{Batch, ClientKey, Op};
 use crate::stick_table::{Key, Visits};
 use crate::util::clock::Millis;
+use crate::util::locks::Lock;
 
 /// A stick that is expected to result from a log entry that this node has stored but not applied.
 /// When the node rejoins, it must not mistake this stick for one that another node created after
@@ -36,7 +37,7 @@ impl Fallback {
     /// that moment.
     pub(super) fn first_unseen(&self, key: &Key, absence: Absence) -> u64 {
         let group = || self.cx.replica.stick(key.as_ref()).map(|it| it.group);
-        let expected = lock(&self.unapplied).get(key).copied();
+        let expected = self.unapplied.locked().get(key).copied();
         // Use the stick expected from the unapplied log entries only if the replica now has the
         // same group, because a new leader may have discarded those entries.
         let made = expected.filter(|it| Some(it.group) == group());
@@ -60,7 +61,7 @@ impl Fallback {
                     .or_insert(ExpectedEntry { group, serial });
             }
         }
-        lock(&self.unapplied).extend(expected);
+        self.unapplied.locked().extend(expected);
     }
 
     fn key_of(&self, client: &ClientKey) -> Key {

@@ -22,10 +22,10 @@ use crate::stick_table::replicated::ops::{
 use crate::stick_table::route::Route;
 use crate::stick_table::{Client, Key, KeyRef, Refusal, RouteRequest};
 use crate::util::clock::{Millis, in_ms};
+use crate::util::locks::Lock;
 
 use super::context::Context;
 use super::fallback::{Claims, Fallback};
-use super::lock;
 use super::proposals::{Proposer, Purpose, QueuedOp};
 use super::records::{LookupKind, PendingLookup, Proposed, Records, Shard, Waiter};
 use super::stats::count;
@@ -450,7 +450,7 @@ impl Lookups {
 /// Removes from the shard's `deferred` list the lookups that may be sent again now, and returns
 /// them.
 fn deferred_lookups(shard: &Mutex<Shard>) -> Vec<(Key, LookupKind)> {
-    let mut shard = lock(shard);
+    let mut shard = shard.locked();
     let mut deferred = std::mem::take(&mut shard.deferred);
     deferred.sort_unstable_by_key(|(slot, kind)| (*slot, *kind as u8));
     deferred.dedup();

@@ -20,8 +20,8 @@ use crate::stick_table::store::{KeyHasher, SHARDS, shard_of};
 use crate::stick_table::{Client, ClientIp, EntryRef, Key, KeyRef, Ticket, Visits};
 use crate::util::bell::Bell;
 use crate::util::clock::Millis;
+use crate::util::locks::Lock;
 
-use super::lock;
 pub(super) use entry::{FALLBACK, Hold, LocalEntry, LogEntry};
 
 /// The maximum number of records that are visited before their shard's lock is released again.
@@ -58,7 +58,7 @@ impl Records {
 
     /// Returns the number of keys for which this node keeps a record.
     pub fn len(&self) -> usize {
-        self.shards().map(|shard| lock(shard).len()).sum()
+        self.shards().map(|shard| shard.locked().len()).sum()
     }
 
     /// Returns whether any record has got something to report since the last call, and clears that
@@ -68,14 +68,14 @@ impl Records {
     }
 
     pub fn shard_of(&self, stick: EntryRef) -> Option<MutexGuard<'_, Shard>> {
-        Some(lock(self.shards.get(stick.shard as usize)?))
+        Some(self.shards.get(stick.shard as usize)?.locked())
     }
 
     /// Locks the shard that `key` belongs to. Returns the hash of the key's address, and the locked
     /// shard.
     pub fn lock_shard(&self, key: KeyRef<'_>) -> (u64, MutexGuard<'_, Shard>) {
         let ip_hash = self.hasher.ip(key.ip);
-        (ip_hash, lock(&self.shards[shard_of(ip_hash)]))
+        (ip_hash, self.shards[shard_of(ip_hash)].locked())
     }
 
     /// Finds the record of `key`. Returns its locked shard and its position in that shard, or
@@ -99,7 +99,7 @@ impl Records {
     pub fn for_each_slot(&self, mut visit: impl FnMut(&mut Shard, u32)) {
         for shard in self.shards() {
             for from in (0..).step_by(RECORDS_PER_LOCK as usize) {
-                let mut shard = lock(shard);
+                let mut shard = shard.locked();
                 for slot in from..shard.slots().min(from + RECORDS_PER_LOCK) {
                     visit(&mut shard, slot);
                 }

@@ -1,0 +1,23 @@
+//! Locks mutexes without regard to poisoning.
+//!
+//! A panic in any thread ends the program, so only a thread that runs until the exit can meet a
+//! poisoned mutex. A second panic there would hide the first one.
+
+use std::sync::{LockResult, Mutex, MutexGuard, PoisonError};
+
+/// Returns the guard from the result of a lock or a wait, even if the mutex is poisoned.
+pub(crate) fn ignore_poison<T>(result: LockResult<T>) -> T {
+    result.unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Adds the method `locked` to [`Mutex`].
+pub(crate) trait Lock<T> {
+    /// Locks the mutex, even if it is poisoned.
+    fn locked(&self) -> MutexGuard<'_, T>;
+}
+
+impl<T> Lock<T> for Mutex<T> {
+    fn locked(&self) -> MutexGuard<'_, T> {
+        ignore_poison(self.lock())
+    }
+}
