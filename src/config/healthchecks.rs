@@ -25,6 +25,19 @@ use crate::util::counted;
 const MANUAL_RISE: u32 = 0;
 const DEFAULT_RISE: u32 = 5;
 
+/// How a health check tests its server. [`HealthCheck::kind`] derives it from the check's settings.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum KindOfCheck<'a> {
+    /// Connects, with TLS if that is on, and runs the check's steps.
+    Tcp,
+    /// Runs the check's steps with datagrams.
+    Udp,
+    /// Sends an HTTP or HTTPS request.
+    Http(&'a HttpCheck),
+    /// Runs a program, whose output must match the check's steps.
+    Command(&'a CheckCommand),
+}
+
 settings! {
     /// The settings of one health check, from a table `[[groups.N.healthchecks]]`.
     pub struct HealthCheck in "groups.N.healthchecks[].", read(table, portmap: &Portmap) {
@@ -134,21 +147,32 @@ impl HealthCheck {
         self.rise.max(1)
     }
 
+    /// Returns the kind of this check. Match on the result instead of testing the optional fields,
+    /// so that the compiler points to every place that a new kind affects.
+    pub(crate) fn kind(&self) -> KindOfCheck<'_> {
+        match (&self.http, &self.command, self.protocol) {
+            (Some(http), _, _) => KindOfCheck::Http(http),
+            (None, Some(command), _) => KindOfCheck::Command(command),
+            (None, None, Protocol::Tcp) => KindOfCheck::Tcp,
+            (None, None, Protocol::Udp) => KindOfCheck::Udp,
+        }
+    }
+
     /// Returns the check's name for the log: `TCP`, `UDP with 2 steps`, `HTTP GET /health`.
     pub fn title(&self) -> String {
-        if let Some(command) = &self.command {
-            return format!("command {command}");
-        }
-        let protocol = if self.tls.is_on {
-            "TLS".to_owned()
-        } else {
-            self.protocol.as_str().to_uppercase()
+        let with_steps = |protocol: &str| match self.steps.len() {
+            0 => protocol.to_owned(),
+            steps => format!("{protocol} with {}", counted(steps as u64, "step")),
         };
-        match (&self.http, self.steps.len()) {
-            (Some(http), _) if http.tls => format!("HTTPS {} {}", http.method, http.shown_target()),
-            (Some(http), _) => format!("HTTP {} {}", http.method, http.shown_target()),
-            (None, 0) => protocol,
-            (None, steps) => format!("{protocol} with {}", counted(steps as u64, "step")),
+        match self.kind() {
+            KindOfCheck::Tcp if self.tls.is_on => with_steps("TLS"),
+            KindOfCheck::Tcp => with_steps("TCP"),
+            KindOfCheck::Udp => with_steps("UDP"),
+            KindOfCheck::Http(http) => {
+                let scheme = if http.tls { "HTTPS" } else { "HTTP" };
+                format!("{scheme} {} {}", http.method, http.shown_target())
+            }
+            KindOfCheck::Command(command) => format!("command {command}"),
         }
     }
 

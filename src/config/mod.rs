@@ -70,6 +70,7 @@ pub use environment::{Environment, MAX_SLICE_END};
 pub use group_settings::GroupId;
 pub(crate) use group_settings::{BackupRank, GroupSettings, Presence};
 pub(crate) use groups::{MAX_GROUPS, derived_ids};
+pub(crate) use healthchecks::KindOfCheck;
 pub use healthchecks::{HealthCheck, HttpCheck, TlsCheck};
 pub use http_answer::HttpStatuses;
 pub use key_type::KeyType;

@@ -5,7 +5,7 @@ use std::fmt::{self, Write};
 
 use sha2::{Digest, Sha256};
 
-use crate::config::{CheckHeader, HealthCheck, HttpCheck, Protocol};
+use crate::config::{CheckHeader, HealthCheck, HttpCheck, KindOfCheck, Protocol};
 use crate::groups::StickId;
 
 /// The id of a health check: a hash of its definition. It is displayed as 16 hexadecimal digits.
@@ -85,60 +85,66 @@ fn probe_text(check: &HealthCheck) -> String {
         let (key, bytes) = step.key_and_bytes();
         put(&mut text, key, bytes.escape_ascii());
     }
-    if let Some(http) = &check.http {
-        let HttpCheck {
-            target,
-            method,
-            headers,
-            body,
-            statuses: _,
-            status: _,
-            expect: _,
-            expect_regex: _,
-            tls,
-            tls_name,
-            tls_ca_file,
-            tls_verify,
-            // Leave out the content of the CA file, so that nodes whose CA certificates differ
-            // still get the same check id.
-            authorities: _,
-        } = http;
-        put(&mut text, "http_target", target);
-        put(&mut text, "http_method", method.as_str());
-        for (name, value) in headers {
-            put(&mut text, "http_header", format_args!("{name}: {value}"));
+    let tls = &check.tls;
+    match check.kind() {
+        KindOfCheck::Tcp if tls.is_on => {
+            let settings = (tls.verify, &tls.name, &tls.ca_file);
+            put(&mut text, "tls", serde_json::json!(settings));
         }
-        if let Some(body) = body {
-            put(&mut text, "http_body", body);
-        }
-        put(&mut text, "http_status", http.expected_statuses());
-        for pattern in http.patterns() {
-            let (key, bytes) = pattern.key_and_bytes();
-            put(&mut text, key, bytes.escape_ascii());
-        }
-        if *tls {
-            put(&mut text, "http_tls_verify", tls_verify);
-            if let Some(name) = tls_name {
-                put(&mut text, "http_tls_name", name);
-            }
-            if let Some(path) = tls_ca_file {
-                put(&mut text, "http_tls_ca_file", path.display());
+        KindOfCheck::Tcp | KindOfCheck::Udp => {}
+        KindOfCheck::Http(http) => put_http(&mut text, http),
+        KindOfCheck::Command(command) => {
+            for word in [&command.program].into_iter().chain(&command.arguments) {
+                put(&mut text, "command", word);
             }
         }
-    } else if check.tls.is_on {
-        let tls = &check.tls;
-        let settings = (tls.verify, &tls.name, &tls.ca_file);
-        put(&mut text, "tls", serde_json::json!(settings));
     }
-    if let Some(path) = check.tls.cert_file.as_ref().filter(|_| check.tls.is_on) {
+    if let Some(path) = tls.cert_file.as_ref().filter(|_| tls.is_on) {
         put(&mut text, "tls_cert_file", path.display());
     }
-    if let Some(command) = &check.command {
-        for word in [&command.program].into_iter().chain(&command.arguments) {
-            put(&mut text, "command", word);
+    text
+}
+
+fn put_http(text: &mut String, http: &HttpCheck) {
+    let HttpCheck {
+        target,
+        method,
+        headers,
+        body,
+        statuses: _,
+        status: _,
+        expect: _,
+        expect_regex: _,
+        tls,
+        tls_name,
+        tls_ca_file,
+        tls_verify,
+        // Leave out the content of the CA file, so that nodes whose CA certificates differ
+        // still get the same check id.
+        authorities: _,
+    } = http;
+    put(text, "http_target", target);
+    put(text, "http_method", method.as_str());
+    for (name, value) in headers {
+        put(text, "http_header", format_args!("{name}: {value}"));
+    }
+    if let Some(body) = body {
+        put(text, "http_body", body);
+    }
+    put(text, "http_status", http.expected_statuses());
+    for pattern in http.patterns() {
+        let (key, bytes) = pattern.key_and_bytes();
+        put(text, key, bytes.escape_ascii());
+    }
+    if *tls {
+        put(text, "http_tls_verify", tls_verify);
+        if let Some(name) = tls_name {
+            put(text, "http_tls_name", name);
+        }
+        if let Some(path) = tls_ca_file {
+            put(text, "http_tls_ca_file", path.display());
         }
     }
-    text
 }
 
 /// Appends a line with a setting's key and value to the text that is hashed. The line includes the

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use crate::config::{HealthCheck, Protocol};
+use crate::config::{HealthCheck, KindOfCheck};
 use crate::util::clock::Millis;
 use crate::util::histogram::Histogram;
 
@@ -127,12 +127,12 @@ impl Durations {
 
     /// Adds the duration of one run to the histogram for that kind of check.
     pub(super) fn note(&mut self, definition: &HealthCheck, took: Duration) {
-        match &definition.http {
-            None if definition.command.is_some() => self.command.note(took),
-            None if definition.protocol == Protocol::Udp => self.udp.note(took),
-            None => self.tcp.note(took),
-            Some(http) if http.tls => self.https.note(took),
-            Some(_) => self.http.note(took),
+        match definition.kind() {
+            KindOfCheck::Tcp => self.tcp.note(took),
+            KindOfCheck::Udp => self.udp.note(took),
+            KindOfCheck::Http(http) if http.tls => self.https.note(took),
+            KindOfCheck::Http(_) => self.http.note(took),
+            KindOfCheck::Command(_) => self.command.note(took),
         }
     }
 }

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use rustix::io::Errno;
 
-use crate::config::{HealthCheck, Protocol, ProxyHeader, Step, TargetAddr};
+use crate::config::{HealthCheck, KindOfCheck, Protocol, ProxyHeader, Step, TargetAddr};
 use crate::groups::{Reply, TargetState};
 use crate::net::address::Endpoint;
 use crate::net::bind_source::SourceAddresses;
@@ -258,18 +258,18 @@ impl Probe {
     /// `http::host`.
     pub fn new(check: &HealthCheck, target: &TargetAddr, send_proxy: Option<ProxyHeader>) -> Probe {
         let host = http::host(check, target);
-        let method = match (&check.http, &check.command) {
-            (Some(http), _) => Method::Http(Box::new(HttpProbe::new(http, &host, check.timeout))),
-            (_, Some(command)) => Method::Command(CommandProbe::new(
+        let method = match check.kind() {
+            KindOfCheck::Tcp if !check.tls.is_on && check.steps.is_empty() => Method::Connect,
+            KindOfCheck::Tcp | KindOfCheck::Udp => Method::Steps(check.steps.clone()),
+            KindOfCheck::Http(http) => {
+                Method::Http(Box::new(HttpProbe::new(http, &host, check.timeout)))
+            }
+            KindOfCheck::Command(command) => Method::Command(CommandProbe::new(
                 command,
                 &check.steps,
                 target,
                 check.protocol,
             )),
-            _ if check.protocol == Protocol::Udp || check.tls.is_on || !check.steps.is_empty() => {
-                Method::Steps(check.steps.clone())
-            }
-            _ => Method::Connect,
         };
         Probe {
             send_proxy,

@@ -5,7 +5,7 @@ use serde::Serialize;
 use utoipa::ToSchema;
 
 use super::{Statistics, page_response, seconds};
-use crate::config::{GroupId, Protocol};
+use crate::config::{GroupId, KindOfCheck};
 use crate::health::votes::Vote;
 use crate::health::{CheckResult, CheckState, CheckView, PastCheckView, TargetLimits, TargetView};
 use crate::stats::request::{Query, Request};
@@ -226,12 +226,12 @@ impl From<CheckView> for Check {
         Check {
             group: check.group.0,
             id: check.id.to_string(),
-            kind: match http {
-                Some(http) if http.tls => CheckKind::Https,
-                Some(_) => CheckKind::Http,
-                None if definition.command.is_some() => CheckKind::Command,
-                None if definition.protocol == Protocol::Udp => CheckKind::Udp,
-                None => CheckKind::Tcp,
+            kind: match definition.kind() {
+                KindOfCheck::Tcp => CheckKind::Tcp,
+                KindOfCheck::Udp => CheckKind::Udp,
+                KindOfCheck::Http(http) if http.tls => CheckKind::Https,
+                KindOfCheck::Http(_) => CheckKind::Http,
+                KindOfCheck::Command(_) => CheckKind::Command,
             },
             path: http.map(|http| http.shown_target()),
             steps: definition.steps.iter().map(ToString::to_string).collect(),

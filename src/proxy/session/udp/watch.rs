@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::{Phase, Udp};
-use crate::config::{Protocol, Step as CheckStep};
+use crate::config::{KindOfCheck, Protocol, Step as CheckStep};
 use crate::groups::{Group, Status, StickId};
 use crate::net::sys;
 use crate::proxy::End;
@@ -380,8 +380,7 @@ impl Session<Udp> {
             let (config, port) = (&own.settings, target(own)?.configured.port());
             let is_single = config.service.single_udp_ports.contains(&self.port);
             let mut checks = config.healthchecks.iter().filter(|check| {
-                check.protocol == Protocol::Udp
-                    && check.command.is_none()
+                matches!(check.kind(), KindOfCheck::Udp)
                     && check.port.map_or(is_single, |it| Some(it) == port)
             });
             Some(checks.any(|it| {
