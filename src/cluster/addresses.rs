@@ -13,8 +13,9 @@ use tcpffee_raft::ids::Index;
 
 use super::stick_ids::uses_labels;
 use crate::groups::{GroupRegistry, NameAddresses, StickId};
+use crate::stick_table::replicated::capability::Capability;
 use crate::stick_table::replicated::node::{Node, Sending};
-use crate::stick_table::replicated::ops::{GroupName, LABELS, Logged, Op};
+use crate::stick_table::replicated::ops::{GroupName, Logged, Op};
 use crate::stick_table::replicated::{LogView, MAX_NAMES};
 use crate::util::clock::Millis;
 use crate::util::stable_hash;
@@ -123,7 +124,7 @@ impl AddressSync {
                 ops.extend(action.and_then(|action| action.apply(*name, &addresses)));
             }
         }
-        if log.version >= LABELS {
+        if Capability::Labels.is_in(log.version) {
             self.sending.send(node, ops);
         }
     }

@@ -11,8 +11,9 @@ use super::stick_ids;
 use crate::groups::Groups;
 use crate::groups::saved_groups::KnownGroups;
 use crate::stick_table::replicated::LogView;
+use crate::stick_table::replicated::capability::Capability;
 use crate::stick_table::replicated::node::Node;
-use crate::stick_table::replicated::ops::{Discovered, ORDERS, Op, SERVICES};
+use crate::stick_table::replicated::ops::{Discovered, Op};
 use crate::util::locks::Lock;
 
 pub(crate) struct GroupLink {
@@ -43,7 +44,7 @@ impl GroupLink {
     /// Returns whether a drain, disable or enable order can be written to the Raft log now. This
     /// node must have a lease, and every member's version must support such orders.
     pub fn can_log_orders(&self) -> bool {
-        self.node.has_lease() && self.log().version >= ORDERS
+        self.node.has_lease() && Capability::Orders.is_in(self.log().version)
     }
 
     /// Locks this node's record of operators' drain, disable and enable orders. While the lock is
@@ -134,6 +135,7 @@ impl GroupLink {
     pub fn unstated_discovery(&self, found: Vec<Discovered>) -> Option<Op> {
         let log = self.log();
         let logged = log.roles.discovered.get(&self.node.identity().node)?;
-        (**logged != found && log.version >= SERVICES).then_some(Op::Discovered(found))
+        (**logged != found && Capability::Services.is_in(log.version))
+            .then_some(Op::Discovered(found))
     }
 }

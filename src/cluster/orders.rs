@@ -13,9 +13,8 @@ use tcpffee_raft::ids::{Index, NodeId};
 use crate::groups::saved_groups::IdentityChanges;
 use crate::groups::{Group, Status, StickId};
 use crate::stick_table::replicated::LogView;
-use crate::stick_table::replicated::ops::{
-    APPLIED_ORDERS, FAILOVERS, GroupOrder, LoggedOrder, NO_GROUP, ORDERS, Op,
-};
+use crate::stick_table::replicated::capability::Capability;
+use crate::stick_table::replicated::ops::{GroupOrder, LoggedOrder, NO_GROUP, Op};
 
 /// One group of this node, with the drain or disable order that currently applies to the group on
 /// this node.
@@ -80,8 +79,8 @@ pub(super) struct OrderSteps {
 pub(crate) struct Orders {
     unsent: BTreeMap<u64, Unsent>,
     /// The `--keep` orders of groups that were renamed or added again
-    /// ([`IdentityChanges::brought_along`]). They are sent only while the Raft log's version is
-    /// below `APPLIED_ORDERS`; from that version on, the log keeps track of them itself.
+    /// ([`IdentityChanges::brought_along`]). They are sent only while the Raft log's version
+    /// lacks `Capability::AppliedOrders`. With that capability, the log keeps track of them itself.
     brought_along: Vec<(u64, Option<Status>)>,
     /// The drain, disable and enable orders in the Raft log, as this node last applied them. `None`
     /// until it first applies them, which needs a lease.
@@ -229,7 +228,7 @@ impl Orders {
         is_cold: bool,
     ) -> OrderSteps {
         let (logged, unsent_before) = (&log.roles.orders, self.unsent.len());
-        if log.version < ORDERS {
+        if !Capability::Orders.is_in(log.version) {
             // Some member is too old to share drain and disable orders, so they stay local. Keep an
             // order queued only if the log has an older order for the group, which must be replaced
             // later.
@@ -241,7 +240,7 @@ impl Orders {
                 ..OrderSteps::default()
             };
         }
-        if log.version < FAILOVERS {
+        if !Capability::Failovers.is_in(log.version) {
             // Send an order from a `rise = "manual"` health check as an ordinary `--keep` order,
             // because older nodes cannot tell the two apart.
             self.unsent
@@ -258,7 +257,7 @@ impl Orders {
             }
         }
         for (group, lasting) in std::mem::take(&mut self.brought_along) {
-            if log.version < APPLIED_ORDERS {
+            if !Capability::AppliedOrders.is_in(log.version) {
                 self.derive(GroupOrder::lasting(group, lasting), logged);
             }
         }
@@ -268,7 +267,7 @@ impl Orders {
         // identity.
         let is_stated = |group: &&OwnOrder| {
             let stated = member.and_then(|it| it.config.group(group.stick_id)?.identity);
-            log.version < APPLIED_ORDERS || stated == Some(group.order.group)
+            !Capability::AppliedOrders.is_in(log.version) || stated == Some(group.order.group)
         };
         let stated = groups.iter().filter(is_stated);
         let changes = Vec::from_iter(stated.filter_map(|group| self.follow(*group, logged)));

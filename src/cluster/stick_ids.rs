@@ -15,14 +15,15 @@ use tcpffee_raft::ids::NodeId;
 use crate::config::GroupId;
 use crate::groups::saved_groups::{KnownGroups, Label};
 use crate::groups::{Groups, StickId};
-use crate::stick_table::replicated::ops::{LABELS, Op};
+use crate::stick_table::replicated::capability::Capability;
+use crate::stick_table::replicated::ops::Op;
 use crate::stick_table::replicated::{Labels, LogView, Roles};
 
 /// Returns whether the Raft log accepts or already has group labels (a group's number, name and
 /// targets). The second test is needed because the log accepts no labels while a new member's
 /// version is unknown.
 pub(super) fn uses_labels(log: &LogView) -> bool {
-    log.version >= LABELS || !log.roles.labels.is_empty()
+    Capability::Labels.is_in(log.version) || !log.roles.labels.is_empty()
 }
 
 /// Returns the groups in the Raft log, each with its stick id (by which sticks refer to it) and its
@@ -101,7 +102,10 @@ impl OwnLabels {
     /// groups to the Raft log. Returns `None` if the log has already received them, or cannot
     /// accept them yet.
     pub fn unstated(&mut self, version: u16) -> Option<Op> {
-        let logged = self.compared.as_ref().filter(|_| version >= LABELS)?;
+        let logged = self
+            .compared
+            .as_ref()
+            .filter(|_| Capability::Labels.is_in(version))?;
         let is_logged = |(id, label): &(StickId, Label)| {
             let found = logged.get(id);
             found.is_some_and(|it| self.is_stated || it.value == *label)

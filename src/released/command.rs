@@ -13,13 +13,18 @@ use crate::config::{GroupId, ServiceId};
 use crate::groups::Status;
 use crate::groups::saved_groups::Label;
 use crate::stick_table::Key;
+use crate::stick_table::replicated::capability::Capability;
 use crate::stick_table::replicated::ops;
 use crate::util::bytes::Malformed;
 
 pub use crate::config::StickTableFull;
 pub use crate::stick_table::replicated::ops::{
-    Claim, ClientKey, Discovered, GroupName, GroupOrder, IDLE_CHECKS, MAX_REASON_BYTES, VERSION,
+    Claim, ClientKey, Discovered, GroupName, GroupOrder, MAX_REASON_BYTES, VERSION,
 };
+
+/// The command version that introduced idle checks, in which all nodes report whether a client has
+/// open connections.
+pub const IDLE_CHECKS: u16 = Capability::IdleChecks.since();
 
 unchanged!(
     Index,

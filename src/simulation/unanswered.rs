@@ -3,7 +3,7 @@
 use super::mutation::{self, Mutation};
 use super::odds::{CALM, Odds};
 use super::world::{EXPIRATION_MS, World};
-use crate::stick_table::replicated::ops::IDLE_CHECKS;
+use crate::stick_table::replicated::capability::Capability;
 use crate::stick_table::replicated::replica::ReplicaEntry;
 use crate::stick_table::tests::fixtures::key;
 
@@ -71,7 +71,7 @@ fn the_first_answer_is_reported_at_once_and_is_one_visit() {
 #[test]
 fn while_a_member_reads_only_version_2_a_sender_s_entry_stays_provisional() {
     let mut world = World::new(0, 3, 1, CALM);
-    world.version = IDLE_CHECKS;
+    world.version = Capability::IdleChecks.since();
     world.run(1_000);
     world.send(0, SENDER, 2 * EXPIRATION_MS, false);
     world.run(2 * EXPIRATION_MS - 100);

@@ -28,8 +28,9 @@ use crate::config::GroupId;
 use crate::groups::{Group, GroupRegistry, HOLD_REASON, Status, StickId, override_reason};
 use crate::proxy::generation::Generation;
 use crate::stick_table::replicated::LogView;
+use crate::stick_table::replicated::capability::Capability;
 use crate::stick_table::replicated::node::{Node, Sending, due_ops};
-use crate::stick_table::replicated::ops::{APPLIED_ORDERS, HealthStatus, ORDERS};
+use crate::stick_table::replicated::ops::HealthStatus;
 use crate::stick_table::route::StickTable;
 use crate::util::clock::Millis;
 use crate::util::liveness::Liveness;
@@ -268,7 +269,7 @@ impl Synchronizer {
         // one may have ended while this node was away.
         let has_order = |group: &Group| group.status_override.get().is_some();
         let has_current_orders = has_lease && orders.is_some();
-        if log.version >= APPLIED_ORDERS
+        if Capability::AppliedOrders.is_in(log.version)
             || has_current_orders
             || !generation.groups.iter().any(has_order)
         {
@@ -368,7 +369,7 @@ pub(crate) fn is_applied(link: &GroupLink, generation: &Generation) -> bool {
     let is_current = |group: &Group| {
         group.counters.cluster_status.status() == statuses::agreed_status(&log.agreed, group).0
     };
-    (are_sent || log.version < ORDERS)
+    (are_sent || !Capability::Orders.is_in(log.version))
         && statement::config(&log, link.node.identity(), generation).is_none()
         && generation.groups.iter().all(is_current)
 }

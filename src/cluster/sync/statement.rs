@@ -6,10 +6,9 @@ use crate::config::ServiceId;
 use crate::groups::{Group, Status};
 use crate::proxy::generation::Generation;
 use crate::stick_table::replicated::LogView;
+use crate::stick_table::replicated::capability::Capability;
 use crate::stick_table::replicated::node::Identity;
-use crate::stick_table::replicated::ops::{
-    APPLIED_ORDERS, MemberConfig, MemberGroup, ORDERS, Op, SERVICES, SHARES,
-};
+use crate::stick_table::replicated::ops::{MemberConfig, MemberGroup, Op};
 
 /// Returns the operation that writes this node's configuration to the Raft log, or `None` if the
 /// log already has it. The operation also registers this process with the cluster.
@@ -25,17 +24,18 @@ pub(super) fn config(log: &LogView, own: Identity, generation: &Generation) -> O
 /// clients). The list is empty if the log already has the mark, or if some member's version is too
 /// old for it.
 pub(super) fn witness(log: &LogView, own: Identity) -> Vec<Op> {
-    let is_due = log.version >= ORDERS && !log.roles.witnesses.contains(&own.node);
+    let is_due = Capability::Orders.is_in(log.version) && !log.roles.witnesses.contains(&own.node);
     Vec::from_iter(is_due.then_some(Op::Witness))
 }
 
 pub(super) fn service_keys(log: &LogView, own: Identity, keys: &[(ServiceId, u64)]) -> Option<Op> {
     let logged = log.roles.service_keys.get(&own.node)?;
-    (**logged != *keys && log.version >= SERVICES).then(|| Op::ServiceKeys(keys.to_vec()))
+    (**logged != *keys && Capability::Services.is_in(log.version))
+        .then(|| Op::ServiceKeys(keys.to_vec()))
 }
 
 fn member_config(generation: &Generation, version: u16) -> MemberConfig {
-    let log_applies_orders = version >= APPLIED_ORDERS;
+    let log_applies_orders = Capability::AppliedOrders.is_in(version);
     let member_group = |(group, identity): (&Group, u64)| MemberGroup {
         id: group.stick_id,
         identity: log_applies_orders.then_some(identity),
@@ -57,7 +57,7 @@ fn member_config(generation: &Generation, version: u16) -> MemberConfig {
     let expirations = stated_expirations(config);
     MemberConfig {
         expiration_ms: expirations.default_ms,
-        service_expirations: if version >= SHARES {
+        service_expirations: if Capability::Shares.is_in(version) {
             expirations.of_services
         } else {
             Default::default()

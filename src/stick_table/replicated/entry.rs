@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use tcpffee_raft::ids::{Index, LogTime};
 
-use super::ops::EXCHANGES;
 use crate::groups::StickId;
 use crate::stick_table::listing::{ListedEntry, Moment};
+use crate::stick_table::replicated::capability::Capability;
 use crate::stick_table::store::StoredEntry;
 use crate::stick_table::{ClientIp, KeyRef, Visits};
 
@@ -270,7 +270,7 @@ pub(super) fn after(time: LogTime, by_ms: u64) -> LogTime {
 /// Returns how long a client has been idle at `time`. This is derived from the expiry time and the
 /// lifetime of the client's stick.
 ///
-/// Returns `Duration::MAX` if the command `version` is older than [`EXCHANGES`], because those
+/// Returns `Duration::MAX` if the command `version` lacks [`Capability::Exchanges`], because those
 /// versions treat every further connection as a return after a long pause.
 pub(super) fn pause_before(
     time: LogTime,
@@ -278,7 +278,7 @@ pub(super) fn pause_before(
     lifetime_ms: u64,
     version: u16,
 ) -> Duration {
-    if version < EXCHANGES {
+    if !Capability::Exchanges.is_in(version) {
         return Duration::MAX;
     }
     Duration::from_millis(after(time, lifetime_ms).0.saturating_sub(expires.0))

@@ -24,10 +24,11 @@ use std::sync::Mutex;
 
 use tcpffee_raft::ids::{Index, LogTime, NodeId};
 
+use super::capability::Capability;
 use super::entry::{Entry, EntryState};
 #[cfg(doc)]
 use super::ops::Op;
-use super::ops::{Outcome, STATUS_HISTORY};
+use super::ops::Outcome;
 use super::replica::Replica;
 use super::state::expiry_order::{EvictionScope, ExpiryKey};
 use super::state::{Now, Sender, TableState};
@@ -241,11 +242,11 @@ impl TableState {
         self.with_entry(key, |state, shard, at, slot| {
             let entry = shard.entry(slot);
             let is_same = entry.version == version && sender.is_current && !entry.is_removed();
-            // Since command version `STATUS_HISTORY`, connections that are still connecting do not
+            // With `Capability::StatusHistory`, connections that are still connecting do not
             // count as use of the stick. Otherwise overlapping connect attempts would keep a new
             // client at the dead server for ever.
-            let is_in_use =
-                entry.is_held() || (entry.is_provisional() && state.rules < STATUS_HISTORY);
+            let is_in_use = entry.is_held()
+                || (entry.is_provisional() && !Capability::StatusHistory.is_in(state.rules));
             let is_dead = state.agreement.agreed.is_out_by_checks(entry.group);
             if !is_same || is_in_use || !is_dead {
                 return Outcome::Stale;

@@ -16,6 +16,7 @@
 //! the client has open connections there, which keeps the stick from expiring. A stick is
 //! *provisional* until the client's first connection is established.
 
+pub(crate) mod capability; // what each version of the commands has added
 pub(crate) mod codec; // encodes and decodes commands and their results
 pub(crate) mod ops; // the operations that nodes propose, and their results
 

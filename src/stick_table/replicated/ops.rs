@@ -7,6 +7,7 @@ use std::net::IpAddr;
 
 use tcpffee_raft::ids::{Index, LogTime, NodeId};
 
+use super::capability::Capability;
 use crate::config::BackupRank;
 use crate::config::{MAX_SLICE_END, ServiceId};
 use crate::groups::saved_groups::Label;
@@ -21,68 +22,6 @@ pub(crate) use crate::config::StickTableFull;
 /// Commands are proposed in the newest version that all members support, which
 /// [`Replica::version`](super::Replica::version) returns.
 pub const VERSION: u16 = 4;
-
-/// The command version that introduced idle checks, in which all nodes report whether a client has
-/// open connections. It added `Op::Returned`, `Op::Unreached` and `Op::Checked`.
-pub const IDLE_CHECKS: u16 = 2;
-
-/// The first command version in which the state keeps the past statuses of groups, and in which
-/// [`Op::Unreached`] also applies to sticks without an established connection.
-pub(super) const STATUS_HISTORY: u16 = 3;
-
-/// The first command version that gives special treatment to UDP clients that no server has
-/// answered. It added [`Op::AssignUnanswered`] and [`Op::RenewUnanswered`].
-pub(super) const UNANSWERED_CLIENTS: u16 = 3;
-
-/// The command version that added [`Op::Exchanged`]. From this version on, a second connection is
-/// not enough to make a client [`Visits::Regular`], the rank that is evicted last.
-pub(super) const EXCHANGES: u16 = 3;
-
-/// The command version that added [`Op::Claim`], [`Op::Claiming`] and [`Op::Expire`].
-pub(super) const CLAIMS: u16 = 3;
-
-/// The command version that added [`Op::Order`] and [`Op::Witness`].
-pub(crate) const ORDERS: u16 = 3;
-
-/// The command version that added [`Op::Labels`] and [`Op::Address`].
-pub(crate) const LABELS: u16 = 3;
-
-/// The command version that added [`Op::Leave`], [`Op::Discovered`] and [`Op::ServiceKeys`]. From
-/// this version on, the stick of `key = "everybody"` lasts a year, regardless of `expiration`.
-pub(crate) const SERVICES: u16 = 3;
-
-/// The command version that added [`Op::Place`], [`Op::Ask`] and [`Op::Answer`].
-pub(crate) const QUESTIONS: u16 = 3;
-
-/// The command version that added [`Op::Starting`]. It also changed two rules:
-///
-/// - The flags set by [`Op::Claiming`] and [`Op::Starting`] are cleared when their node goes
-///   silent.
-/// - An [`Op::Claim`] for a client last seen before a crash never makes the stick look recently
-///   used.
-pub(super) const STARTS: u16 = 4;
-
-/// The first command version in which the state machine itself applies operators' drain and disable
-/// orders. A node's configuration therefore gives each group's status without those orders, and
-/// includes [`MemberGroup::identity`]. This version also added [`Op::DerivedOrder`].
-pub(crate) const APPLIED_ORDERS: u16 = 4;
-
-/// The command version that added [`Op::FailOver`] and the ranks of backup groups. It also records
-/// whether a drain or disable order came from an operator, or from a health check with
-/// `rise = "manual"`.
-pub(crate) const FAILOVERS: u16 = 4;
-
-/// The first command version in which each service has its own `expiration`, and in which a full
-/// table evicts from the service with the most sticks.
-pub(crate) const SHARES: u16 = 4;
-
-/// The command version that added [`Op::Import`]. From this version on, [`Op::RenewUnanswered`]
-/// also cancels an operator's pending move of the client.
-pub(super) const IMPORTS: u16 = 4;
-
-/// The first command version in which a node without a leader chooses a client's group by hashing
-/// each group's [`StickId`]. Older versions hash the group numbers from the configuration.
-pub(super) const HASHED_STICK_IDS: u16 = 4;
 
 /// A group id that matches no group, for the `number` field of [`Op::Order`]. With this id, an
 /// order to enable a group does not override the status in any member's configuration.
@@ -437,21 +376,23 @@ pub struct Claim {
 impl Op {
     /// Returns the oldest command version that supports this operation.
     pub fn version(&self) -> u16 {
-        match self {
-            Op::Returned { .. } | Op::Unreached { .. } | Op::Checked(_) => IDLE_CHECKS,
-            Op::AssignUnanswered { .. } | Op::RenewUnanswered { .. } => UNANSWERED_CLIENTS,
-            Op::Exchanged { .. } => EXCHANGES,
-            Op::Starting(_) => STARTS,
-            Op::Import { .. } => IMPORTS,
-            Op::FailOver { .. } => FAILOVERS,
-            Op::Order { order, .. } if order.is_hold => FAILOVERS,
-            Op::DerivedOrder { .. } => APPLIED_ORDERS,
-            Op::SetConfig(config) if config.has_details() => APPLIED_ORDERS,
-            Op::Claim(_) | Op::Claiming(_) | Op::Expire { .. } => CLAIMS,
-            Op::Order { .. } | Op::Witness => ORDERS,
-            Op::Labels(_) | Op::Address { .. } => LABELS,
-            Op::Leave { .. } | Op::Discovered(_) | Op::ServiceKeys(_) => SERVICES,
-            Op::Place { .. } | Op::Ask { .. } | Op::Answer { .. } => QUESTIONS,
+        let needed = match self {
+            Op::Returned { .. } | Op::Unreached { .. } | Op::Checked(_) => Capability::IdleChecks,
+            Op::AssignUnanswered { .. } | Op::RenewUnanswered { .. } => {
+                Capability::UnansweredClients
+            }
+            Op::Exchanged { .. } => Capability::Exchanges,
+            Op::Starting(_) => Capability::Starts,
+            Op::Import { .. } => Capability::Imports,
+            Op::FailOver { .. } => Capability::Failovers,
+            Op::Order { order, .. } if order.is_hold => Capability::Failovers,
+            Op::DerivedOrder { .. } => Capability::AppliedOrders,
+            Op::SetConfig(config) if config.has_details() => Capability::AppliedOrders,
+            Op::Claim(_) | Op::Claiming(_) | Op::Expire { .. } => Capability::Claims,
+            Op::Order { .. } | Op::Witness => Capability::Orders,
+            Op::Labels(_) | Op::Address { .. } => Capability::Labels,
+            Op::Leave { .. } | Op::Discovered(_) | Op::ServiceKeys(_) => Capability::Services,
+            Op::Place { .. } | Op::Ask { .. } | Op::Answer { .. } => Capability::Questions,
             Op::Assign { .. }
             | Op::Move { .. }
             | Op::GiveUp { .. }
@@ -463,8 +404,9 @@ impl Op {
             | Op::Unregister { .. }
             | Op::Absent { .. }
             | Op::HealthStatuses(_)
-            | Op::Passed(_) => 1,
-        }
+            | Op::Passed(_) => return 1,
+        };
+        needed.since()
     }
 
     /// Converts the operation for the command version `known`. Returns the operation itself if that
@@ -473,7 +415,9 @@ impl Op {
         match self {
             op if op.version() <= known => Some(op),
             Op::AssignUnanswered { client, group } => Some(Op::Assign { client, group }),
-            Op::DerivedOrder { order, .. } | Op::Order { order, .. } if known >= ORDERS => {
+            Op::DerivedOrder { order, .. } | Op::Order { order, .. }
+                if Capability::Orders.is_in(known) =>
+            {
                 Some(Op::Order {
                     order: GroupOrder {
                         is_hold: false,

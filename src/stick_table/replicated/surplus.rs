@@ -12,9 +12,10 @@
 //! - One answered client for each client that gets its first answer, while answered clients alone
 //!   exceed the limit. With `"refuse"`, first answers in the largest service cause no eviction.
 
+use super::capability::Capability;
 use super::entry::after;
 use super::idle_checks::IDLE_CHECKS_AT_ONCE;
-use super::ops::{SHARES, StickTableFull};
+use super::ops::StickTableFull;
 use super::state::expiry_order::{EvictionScope, ExpiryKey};
 use super::state::{Now, TableState};
 use crate::config::ServiceId;
@@ -47,7 +48,7 @@ impl TableState {
             .settings
             .full
             .unwrap_or(StickTableFull::Refuse);
-        if self.rules < SHARES {
+        if !Capability::Shares.is_in(self.rules) {
             return Vec::from_iter((full == StickTableFull::Evict).then_some(EvictionScope::All));
         }
         let services = shares::services_to_evict_from(service, self.entries.orders.shares(), full);
@@ -86,7 +87,7 @@ impl TableState {
             < self
                 .max_unanswered_sessions()
                 .saturating_add(MAX_BEING_CHECKED)
-            || (self.rules >= SHARES && is_small())
+            || (Capability::Shares.is_in(self.rules) && is_small())
     }
 
     /// Evicts sticks beyond the table's limit if they are known to be idle, and starts idle checks
@@ -105,7 +106,7 @@ impl TableState {
     }
 
     fn largest_first(&self) -> Vec<EvictionScope> {
-        if self.rules < SHARES {
+        if !Capability::Shares.is_in(self.rules) {
             return vec![EvictionScope::All];
         }
         let mut services = shares::largest_first(self.entries.orders.shares());
@@ -161,7 +162,7 @@ impl TableState {
         if beyond == 0 {
             return Vec::new();
         }
-        if self.rules < SHARES {
+        if !Capability::Shares.is_in(self.rules) {
             return vec![(EvictionScope::All, beyond.min(self.entries.unanswered))];
         }
         let surplus =
@@ -181,7 +182,7 @@ impl TableState {
             return beyond.min(self.entries.evictions_due);
         }
         let services = shares::largest_first(self.entries.orders.shares());
-        if self.rules < SHARES || services.len() < 2 {
+        if !Capability::Shares.is_in(self.rules) || services.len() < 2 {
             return 0;
         }
         let of_largest = self

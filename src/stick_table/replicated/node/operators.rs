@@ -14,7 +14,8 @@ use super::fallback::Fallback;
 use super::proposals::{POLL_INTERVAL, Proposer, Sending, batch_length};
 use crate::groups::StickId;
 use crate::stick_table::question::Question;
-use crate::stick_table::replicated::ops::{FAILOVERS, IMPORTS, Op, Outcome, QUESTIONS};
+use crate::stick_table::replicated::capability::Capability;
+use crate::stick_table::replicated::ops::{Op, Outcome};
 use crate::stick_table::replicated::replica::HELD;
 use crate::stick_table::{Client, ImportedStick, Key, NotImported};
 use crate::util::wait_until;
@@ -217,7 +218,7 @@ impl Operators {
             };
             return sticks.iter().map(import).collect();
         }
-        if self.cx.replica.version() < IMPORTS {
+        if !Capability::Imports.is_in(self.cx.replica.version()) {
             return Err("the cluster has not formed yet, or some node runs a version before 0.3.0");
         }
         let mut results = vec![Ok(()); sticks.len()];
@@ -265,7 +266,7 @@ impl Operators {
             return Vec::new();
         }
         let may_ask = self.cx.has_lease()
-            && self.cx.replica.version() >= FAILOVERS
+            && Capability::Failovers.is_in(self.cx.replica.version())
             && self.fallback.unclaimed(Client::Key(key.as_ref())).is_none();
         let seen = self.cx.replica.stick(key.as_ref());
         let seen =
@@ -299,7 +300,7 @@ impl Operators {
 
     /// Returns whether all members support `Op::Ask`.
     pub fn can_ask(&self) -> bool {
-        self.cx.replica.version() >= QUESTIONS
+        Capability::Questions.is_in(self.cx.replica.version())
     }
 
     /// Asks all nodes a question through the log, and blocks until every running node has answered

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tcpffee_raft::ids::Index;
 
 use crate::groups::{Groups, StickId};
-use crate::stick_table::replicated::ops::UNANSWERED_CLIENTS;
+use crate::stick_table::replicated::capability::Capability;
 use crate::stick_table::route::{Assignment, Route, StickTable};
 use crate::stick_table::{
     Client, ClientIp, EntryRef, GroupPast, KeyRef, Position, Refusal, RouteRequest, Silence, Stale,
@@ -81,7 +81,7 @@ impl StickTable for Node {
         if let Some(holds) = own {
             return holds;
         }
-        if self.cx.replica.version() < UNANSWERED_CLIENTS {
+        if !Capability::UnansweredClients.is_in(self.cx.replica.version()) {
             return self.prolong(entry, groups, at);
         }
         self.connections.note_delivery(entry).is_some()

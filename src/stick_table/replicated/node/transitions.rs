@@ -15,7 +15,8 @@ use super::stats::count;
 use crate::config::NoQuorum;
 use crate::groups::{Group, Groups};
 use crate::stick_table::replicated::Roles;
-use crate::stick_table::replicated::ops::{CLAIMS, Op, STARTS};
+use crate::stick_table::replicated::capability::Capability;
+use crate::stick_table::replicated::ops::Op;
 use crate::util::clock::Millis;
 
 /// The time within which a node normally gets a lease once a leader answers. A node that takes
@@ -187,12 +188,17 @@ impl Transitions {
         // show the announcement.
         let known = state.has_announced.filter(|_| is_left_out);
         let mut ops = Vec::new();
-        if version >= CLAIMS && known.unwrap_or(roles.claiming.contains(&own)) != has_claims {
+        if Capability::Claims.is_in(version)
+            && known.unwrap_or(roles.claiming.contains(&own)) != has_claims
+        {
             state.has_announced = Some(has_claims);
             ops.push(Op::Claiming(has_claims));
         }
         let is_starting = phase.is_starting() && facts.is_cold;
-        if version >= STARTS && has_lease && roles.starting.contains(&own) != is_starting {
+        if Capability::Starts.is_in(version)
+            && has_lease
+            && roles.starting.contains(&own) != is_starting
+        {
             ops.push(Op::Starting(is_starting));
         }
         state.announcement.send_by(&self.proposer, ops);
@@ -202,11 +208,11 @@ impl Transitions {
 /// Summarises what the nodes other than `own` have announced in the log. Returns `None` if there
 /// are no other nodes, or their announcements cannot be trusted.
 ///
-/// Before command version [`STARTS`], the only announcement is `Op::Claiming`. It implies that the
+/// Without [`Capability::Starts`], the only announcement is `Op::Claiming`. It implies that the
 /// node is serving clients, and it stays in the log after that node dies. It is therefore trusted
 /// only in a cluster of two, where a leader can exist only if the other node is running.
 fn others(roles: &Roles, version: u16, own: NodeId) -> Option<Others> {
-    let knows_starts = version >= STARTS;
+    let knows_starts = Capability::Starts.is_in(version);
     if roles.members < 2 || (roles.members > 2 && !knows_starts) {
         return None;
     }

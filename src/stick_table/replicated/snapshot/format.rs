@@ -10,6 +10,7 @@ use tcpffee_raft::membership::MAX_MEMBERS;
 
 use crate::stick_table::listing::ListedEntry;
 use crate::stick_table::replicated::agreed::AgreedGroup;
+use crate::stick_table::replicated::capability::Capability;
 use crate::stick_table::replicated::codec::{
     get_address, get_details, get_discovered, get_expirations, get_full, get_group_id,
     get_health_statuses, get_index, get_key, get_label, get_member_config, get_order,
@@ -20,9 +21,7 @@ use crate::stick_table::replicated::codec::{
 use crate::stick_table::replicated::entry::{Entry, EntryState};
 use crate::stick_table::replicated::history::{Drain, MAX_DRAINS, StatusHistory};
 use crate::stick_table::replicated::idle_checks::LaggingNodes;
-use crate::stick_table::replicated::ops::{
-    APPLIED_ORDERS, IDLE_CHECKS, Logged, LoggedOrder, STATUS_HISTORY,
-};
+use crate::stick_table::replicated::ops::{Logged, LoggedOrder};
 use crate::stick_table::replicated::state::TableState;
 use crate::stick_table::replicated::state::agreement::{
     Agreement, Group, Member, Settings, Unusable,
@@ -34,20 +33,9 @@ use crate::util::bytes::{Malformed, Reader, put_option, put_text, put_varint};
 
 type Result<T> = std::result::Result<T, Malformed>;
 
-/// The first snapshot format, which every release can read.
+/// The first snapshot format, which every release can read. A format has the number of the command
+/// version whose state it can hold.
 pub(in super::super) const FORMAT: u8 = 1;
-
-/// The snapshot format that adds the state of idle checks. It is written only if every member
-/// supports idle checks.
-const FORMAT_WITH_CHECKS: u8 = 2;
-
-/// The snapshot format that adds the past statuses of groups, unanswered clients, witnesses, and
-/// drain and disable orders. It is written only if every member supports it.
-const FORMAT_WITH_HISTORY: u8 = 3;
-
-/// The newest snapshot format. It adds `MemberGroup::identity`, the flags of starting nodes, and
-/// per-service expirations. It is written only if every member supports it.
-pub(super) const FORMAT_WITH_IDENTITIES: u8 = 4;
 
 /// The maximum size of a snapshot's header.
 pub(in super::super) const MAX_HEADER_BYTES: u32 = 64 * 1024 * 1024;
@@ -80,12 +68,7 @@ pub(super) struct Header {
 /// Returns the snapshot format for `state`, which depends on the newest command version that it has
 /// applied.
 pub(super) fn of(state: &TableState) -> u8 {
-    match state.rules {
-        APPLIED_ORDERS.. => FORMAT_WITH_IDENTITIES,
-        STATUS_HISTORY => FORMAT_WITH_HISTORY,
-        IDLE_CHECKS => FORMAT_WITH_CHECKS,
-        _ => FORMAT,
-    }
+    u8::try_from(state.rules).expect("there are few versions")
 }
 
 /// Appends the snapshot header for `state` to `out`.
@@ -130,17 +113,17 @@ fn put_header_parts(
         put_varint(out, agreement.agreed.index.0);
         put_counts(out, counts);
         put_agreement(out, agreement);
-        if format >= FORMAT_WITH_CHECKS {
+        if Capability::IdleChecks.is_in(format.into()) {
             put_checks(out, lagging, agreement);
         }
-        if format >= FORMAT_WITH_HISTORY {
+        if Capability::StatusHistory.is_in(format.into()) {
             for group in agreement.groups.values() {
                 put_history(out, &group.history);
             }
             put_varint(out, evictions_due);
             put_roles(out, agreement);
         }
-        if format >= FORMAT_WITH_IDENTITIES {
+        if Capability::AppliedOrders.is_in(format.into()) {
             for member in agreement.members.values() {
                 out.push(member.is_starting.into());
                 if let Some(config) = &member.config {
@@ -167,24 +150,21 @@ pub(super) fn get_header(bytes: &[u8], format: u8) -> Result<Header> {
         changed_at: get_index(&mut reader)?,
         counts: get_counts(&mut reader)?,
         agreement: get_agreement(&mut reader)?,
-        rules: 1,
+        rules: format.into(),
         lagging: LaggingNodes::default(),
         evictions_due: 0,
     };
-    if format >= FORMAT_WITH_CHECKS {
-        header.rules = IDLE_CHECKS;
+    if Capability::IdleChecks.is_in(format.into()) {
         header.lagging = get_checks(&mut reader, &mut header.agreement)?;
     }
-    if format >= FORMAT_WITH_HISTORY {
-        header.rules = STATUS_HISTORY;
+    if Capability::StatusHistory.is_in(format.into()) {
         for group in header.agreement.groups.values_mut() {
             group.history = get_history(&mut reader)?;
         }
         header.evictions_due = reader.varint()?;
         get_roles(&mut reader, &mut header.agreement)?;
     }
-    if format >= FORMAT_WITH_IDENTITIES {
-        header.rules = APPLIED_ORDERS;
+    if Capability::AppliedOrders.is_in(format.into()) {
         for member in header.agreement.members.values_mut() {
             member.is_starting = reader.flag()?;
             if let Some(config) = &mut member.config {
@@ -474,8 +454,8 @@ fn get_group(reader: &mut Reader<'_>) -> Result<Group> {
 }
 
 /// The code for [`Visits::Once`] in the upper three bits of a stick's state byte. The following
-/// constants are the codes for the other eviction ranks; `Regular` has no bit set. Formats before
-/// [`FORMAT_WITH_HISTORY`] have only `Once` and `Regular`.
+/// constants are the codes for the other eviction ranks; `Regular` has no bit set. Formats without
+/// [`Capability::StatusHistory`] have only `Once` and `Regular`.
 const ONCE: u8 = 0x80;
 const UNANSWERED: u8 = 0x40;
 const CONNECTED: u8 = 0xc0;
@@ -544,7 +524,9 @@ fn get_entry(reader: &mut Reader<'_>, members: u64, format: u8) -> Result<Entry>
     let visits = match kind & VISITS {
         0 => Visits::Regular,
         ONCE => Visits::Once,
-        _ if format < FORMAT_WITH_HISTORY => return Err(Malformed::UnknownKind(kind)),
+        _ if !Capability::StatusHistory.is_in(format.into()) => {
+            return Err(Malformed::UnknownKind(kind));
+        }
         UNANSWERED => Visits::Unanswered,
         CONNECTED => Visits::Connected,
         RECONNECTED => Visits::Reconnected,

@@ -6,13 +6,12 @@ use std::sync::Arc;
 
 use tcpffee_raft::codec::MAX_NUMBER;
 
-use super::format::{
-    FORMAT, FORMAT_WITH_IDENTITIES, Header, MAX_HEADER_BYTES, MAX_PAGE_BYTES, get_header, get_page,
-};
+use super::format::{FORMAT, Header, MAX_HEADER_BYTES, MAX_PAGE_BYTES, get_header, get_page};
 use super::write::next_number;
 use crate::stick_table::Counts;
 use crate::stick_table::listing::{Shard as _, Sharded};
 use crate::stick_table::replicated::entry::Entry;
+use crate::stick_table::replicated::ops::VERSION;
 use crate::stick_table::replicated::state::TableState;
 use crate::stick_table::replicated::state::entries::Entries;
 use crate::stick_table::store::{StoredEntry, shard_of};
@@ -27,10 +26,10 @@ impl TableState {
     /// Fails if the bytes are not a valid snapshot. The state is then undefined.
     pub fn restore(&mut self, state: &mut dyn Read) -> io::Result<()> {
         let [format] = read_array(state)?;
-        if !(FORMAT..=FORMAT_WITH_IDENTITIES).contains(&format) {
+        if !(FORMAT.into()..=VERSION).contains(&u16::from(format)) {
             let text = format!(
                 "the stick table's snapshot has format {format}, this build reads {FORMAT} to \
-                 {FORMAT_WITH_IDENTITIES}"
+                 {VERSION}"
             );
             return Err(io::Error::new(io::ErrorKind::InvalidData, text));
         }

@@ -6,6 +6,7 @@ use proptest::prelude::*;
 use super::{FORMAT, digest, put_end, put_first_header, put_page};
 use crate::groups::StickId;
 use crate::stick_table::Expirations;
+use crate::stick_table::replicated::capability::Capability;
 use crate::stick_table::replicated::entry::{Entry, EntryState};
 use crate::stick_table::replicated::ops::*;
 use crate::stick_table::replicated::snapshot::seed;
@@ -284,7 +285,11 @@ proptest! {
 fn a_snapshot_tells_what_a_node_has_missed_once_all_members_can_read_that() {
     use crate::groups::Status;
     let mut log = TestLog::new();
-    for (version, is_known) in [(1, false), (IDLE_CHECKS, false), (STATUS_HISTORY, true)] {
+    for (version, is_known) in [
+        (1, false),
+        (Capability::IdleChecks.since(), false),
+        (Capability::StatusHistory.since(), true),
+    ] {
         log.state.use_version(version);
         let (before, connected) = (log.state.index, log.state.time);
         log.found(&[1], Status::Disabled);

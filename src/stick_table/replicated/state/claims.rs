@@ -13,8 +13,9 @@ use super::operations::assigned;
 use super::{Now, Sender, TableState};
 use crate::stick_table::Key;
 use crate::stick_table::listing::{ListedEntry, Shard as _, Sharded};
+use crate::stick_table::replicated::capability::Capability;
 use crate::stick_table::replicated::entry::{Entry, EntryState, USE_UNKNOWN, after};
-use crate::stick_table::replicated::ops::{Claim, Outcome, STARTS};
+use crate::stick_table::replicated::ops::{Claim, Outcome};
 use crate::stick_table::store::shard_of;
 
 /// Clients that were served without a leader may fill the table up to this multiple of its limit.
@@ -74,7 +75,7 @@ impl TableState {
             // If the sending node has crashed since, the time of the client's last activity is
             // unknown, and the new expiry is only an estimate. That estimate must not make the
             // stick look recently used.
-            let hides_use = claim.idle_ms.is_none() && self.rules >= STARTS;
+            let hides_use = claim.idle_ms.is_none() && Capability::Starts.is_in(self.rules);
             self.entries.change(&mut shard, at, slot, |entry| {
                 entry.visits = if entry.is_provisional() {
                     claimed.visits

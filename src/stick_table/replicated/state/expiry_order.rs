@@ -88,8 +88,7 @@ impl ExpiryKey {
 #[derive(Clone, Copy, Debug)]
 pub(in super::super) enum EvictionScope {
     Service(ServiceId),
-    /// The sticks of all services, as used in command versions before
-    /// [`SHARES`](crate::stick_table::replicated::ops::SHARES).
+    /// The sticks of all services, as used in command versions without `Capability::Shares`.
     All,
 }
 

@@ -9,8 +9,9 @@ use tcpffee_raft::membership::{MAX_MEMBERS, Membership};
 use super::agreement::Member;
 use super::{Now, TableState};
 
+use crate::stick_table::replicated::capability::Capability;
 use crate::stick_table::replicated::entry::{Entry, after};
-use crate::stick_table::replicated::ops::{MemberConfig, Outcome, QUESTIONS, STARTS};
+use crate::stick_table::replicated::ops::{MemberConfig, Outcome};
 
 impl TableState {
     /// Applies `Op::SetConfig`: stores the node's configuration, and registers the process `boot`.
@@ -30,7 +31,8 @@ impl TableState {
         // If the node's old process is still registered, the new process may come from an upgrade,
         // and may have taken over the connections. It must then answer the pending queries about
         // open connections in the old process's place.
-        let takes_over = member.is_registered && member.boot != boot && self.rules >= QUESTIONS;
+        let takes_over =
+            member.is_registered && member.boot != boot && Capability::Questions.is_in(self.rules);
         if takes_over {
             let questions = &self.entries.replica.questions;
             questions.transfer_to_new_process(node, member.boot, boot);
@@ -76,7 +78,7 @@ impl TableState {
     /// Clears a silent node's `has_claims` and `is_starting` flags, so that starting nodes do not
     /// wait for a dead node. If the node is still running, it announces the flags again.
     fn forget_announcements(&mut self, node: NodeId) {
-        if self.rules >= STARTS {
+        if Capability::Starts.is_in(self.rules) {
             self.announce(node, |it| (it.has_claims, it.is_starting) = (false, false));
         }
     }

@@ -25,12 +25,10 @@ use tcpffee_raft::membership::Membership;
 use self::agreement::Agreement;
 use self::entries::Entries;
 use super::agreed::Agreed;
+use super::capability::Capability;
 use super::entry::Entry;
 use super::idle_checks::LaggingNodes;
-use super::ops::{
-    APPLIED_ORDERS, Batch, BatchResult, EXCHANGES, IDLE_CHECKS, IMPORTS, Op, Outcome,
-    STATUS_HISTORY, VERSION,
-};
+use super::ops::{Batch, BatchResult, Op, Outcome, VERSION};
 use super::replica::Replica;
 use crate::stick_table::Visits;
 
@@ -151,10 +149,12 @@ impl TableState {
         };
         match op {
             Op::Assign { client, group } => {
-                let first = match self.rules {
-                    ..IDLE_CHECKS => Visits::Regular,
-                    IDLE_CHECKS..EXCHANGES => Visits::Once,
-                    EXCHANGES.. => Visits::Connected,
+                let first = if Capability::Exchanges.is_in(self.rules) {
+                    Visits::Connected
+                } else if Capability::IdleChecks.is_in(self.rules) {
+                    Visits::Once
+                } else {
+                    Visits::Regular
                 };
                 self.assign(now, sender, (&client, first), group, slice_bytes_left)
             }
@@ -175,7 +175,7 @@ impl TableState {
                 version,
                 activity,
             } => {
-                let note = if self.rules >= IMPORTS {
+                let note = if Capability::Imports.is_in(self.rules) {
                     Entry::note_unanswered_and_cancel_move
                 } else {
                     Entry::note_unanswered
@@ -251,7 +251,8 @@ impl TableState {
     /// Switches to the rules of the command `version`, if it is newer than the current rules. Call
     /// this before applying each command.
     pub fn use_version(&mut self, version: u16) {
-        if self.rules < APPLIED_ORDERS && version >= APPLIED_ORDERS {
+        if !Capability::AppliedOrders.is_in(self.rules) && Capability::AppliedOrders.is_in(version)
+        {
             // Drop the records of drain and disable orders that have ended. Older versions
             // ended a `--keep` order when its group was removed from a configuration file. Once
             // that record is gone, the nodes that have saved the order send it again.
@@ -314,7 +315,7 @@ impl TableState {
     fn update_agreement(&mut self, now: Now) -> Outcome {
         self.entries.fences_changed = false;
         if self.agreement.update(now.index, &self.entries) {
-            if self.rules >= STATUS_HISTORY {
+            if Capability::StatusHistory.is_in(self.rules) {
                 for group in self.agreement.groups.values_mut() {
                     group.history.note(group.agreed.status, now.index, now.time);
                 }

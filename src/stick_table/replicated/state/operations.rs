@@ -14,10 +14,9 @@ use super::{MAX_PURGED, Now, Sender, TableState};
 use crate::config::ServiceId;
 use crate::groups::StickId;
 use crate::stick_table::listing::{ListedEntry, Shard as _, Sharded};
+use crate::stick_table::replicated::capability::Capability;
 use crate::stick_table::replicated::entry::{Entry, EntryState, after, pause_before};
-use crate::stick_table::replicated::ops::{
-    AssignedEntry, ClientKey, IDLE_CHECKS, Outcome, SERVICES, StickTableFull,
-};
+use crate::stick_table::replicated::ops::{AssignedEntry, ClientKey, Outcome, StickTableFull};
 use crate::stick_table::replicated::shard::Shard;
 use crate::stick_table::store::shard_of;
 use crate::stick_table::{ClientIp, Key, KeyRef, Lifetime, Visits};
@@ -222,7 +221,9 @@ impl TableState {
     pub(super) fn lifetime_ms(&self, ip: ClientIp) -> u64 {
         let expiration_ms = self.agreed().expiration_ms_of(ip.service());
         match ip.lifetime(Duration::from_millis(expiration_ms)) {
-            endless @ Lifetime::Endless if self.rules >= SERVICES => in_ms(endless.duration()),
+            endless @ Lifetime::Endless if Capability::Services.is_in(self.rules) => {
+                in_ms(endless.duration())
+            }
             _ => expiration_ms,
         }
     }
@@ -266,7 +267,7 @@ impl TableState {
         if !is_full {
             return Ok(());
         }
-        if self.rules >= IDLE_CHECKS {
+        if Capability::IdleChecks.is_in(self.rules) {
             return self.evict(&giving_way, now);
         }
         let first = self.entries.orders.next_to_expire(LogTime(u64::MAX));

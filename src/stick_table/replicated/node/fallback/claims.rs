@@ -15,13 +15,14 @@ use super::{Absence, Contact, Fallback};
 use crate::groups::StickId;
 use crate::logging::RateLimit;
 use crate::stick_table::listing::ListedEntry;
+use crate::stick_table::replicated::capability::Capability;
 use crate::stick_table::replicated::node::context::Context;
 use crate::stick_table::replicated::node::leader_duties::REGISTRATION_TIMEOUT;
 use crate::stick_table::replicated::node::proposals::{Proposer, Purpose, QueuedOp};
 use crate::stick_table::replicated::node::records::{LogEntry, Records, Shard};
 use crate::stick_table::replicated::node::reports::Reports;
 use crate::stick_table::replicated::node::stats::count;
-use crate::stick_table::replicated::ops::{AssignedEntry, CLAIMS, Claim, Op, Outcome};
+use crate::stick_table::replicated::ops::{AssignedEntry, Claim, Op, Outcome};
 use crate::stick_table::standalone::Use;
 use crate::stick_table::store::StoredEntry;
 use crate::stick_table::{Cursor, Key, KeyRef};
@@ -295,7 +296,7 @@ impl Claims {
         used: &Use,
         claimed: &Use,
     ) {
-        let log_knows_claims = self.cx.replica.version() >= CLAIMS;
+        let log_knows_claims = Capability::Claims.is_in(self.cx.replica.version());
         if given.group != used.group {
             self.note_conflict(used.key.as_ref(), used.group, Some(given.group));
         } else if given.created && log_knows_claims {

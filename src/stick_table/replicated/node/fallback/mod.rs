@@ -31,8 +31,8 @@ use super::records::{Records, Shard};
 use crate::config::{Balance, ProcessSettings, StickTableFull};
 use crate::groups::StickId;
 use crate::stick_table::listing::{Shard as _, Sharded};
+use crate::stick_table::replicated::capability::Capability;
 use crate::stick_table::replicated::entry::Entry;
-use crate::stick_table::replicated::ops::HASHED_STICK_IDS;
 use crate::stick_table::standalone::restore::RestoredEntry;
 use crate::stick_table::store::{SLOTS_PER_LOCK, StoredEntry};
 use crate::stick_table::{
@@ -300,7 +300,8 @@ impl Fallback {
         }
         let left_at = replica.peek_agreed().index;
         self.left_at.store(left_at.0, Ordering::Release);
-        let hashes_numbers = replica.version() < HASHED_STICK_IDS || mutated!(HashesNumbers);
+        let hashes_numbers =
+            !Capability::HashedStickIds.is_in(replica.version()) || mutated!(HashesNumbers);
         self.table.hash_numbers(hashes_numbers);
         leave_log();
         self.cx.registry.clear_outdated_sticks();

@@ -16,9 +16,8 @@ use crate::config::GroupId;
 use crate::groups::{Connecting, Groups, StickId};
 use crate::net::address::Port;
 use crate::stick_table::balance::Balancer;
-use crate::stick_table::replicated::ops::{
-    AssignedEntry, ClientKey, HASHED_STICK_IDS, Op, Outcome,
-};
+use crate::stick_table::replicated::capability::Capability;
+use crate::stick_table::replicated::ops::{AssignedEntry, ClientKey, Op, Outcome};
 use crate::stick_table::route::Route;
 use crate::stick_table::{Client, Key, KeyRef, Refusal, RouteRequest};
 use crate::util::clock::{Millis, in_ms};
@@ -132,13 +131,14 @@ impl Lookups {
         // If some node has served without a leader and has not yet added those clients to the log,
         // choose by hash, as that node did. That node may already have served this client.
         let replica = &self.cx.replica;
-        let group =
-            if replica.roles.load().claiming.is_empty() || replica.version() < HASHED_STICK_IDS {
-                self.balancer.choose_with(balance, groups, at, key, now)?
-            } else {
-                self.balancer
-                    .choose_without_leader(groups, at.0, key, now)?
-            };
+        let group = if replica.roles.load().claiming.is_empty()
+            || !Capability::HashedStickIds.is_in(replica.version())
+        {
+            self.balancer.choose_with(balance, groups, at, key, now)?
+        } else {
+            self.balancer
+                .choose_without_leader(groups, at.0, key, now)?
+        };
         group.counters.sticks.fetch_add(1, Ordering::Relaxed);
         Some(Proposed {
             group: group.stick_id,

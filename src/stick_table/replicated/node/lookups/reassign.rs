@@ -13,9 +13,8 @@
 use tcpffee_raft::ids::{Index, LogTime};
 
 use crate::groups::StickId;
-use crate::stick_table::replicated::ops::{
-    AssignedEntry, IDLE_CHECKS, Op, SERVICES, STATUS_HISTORY,
-};
+use crate::stick_table::replicated::capability::Capability;
+use crate::stick_table::replicated::ops::{AssignedEntry, Op};
 use crate::stick_table::replicated::replica::{HELD, ReplicaEntry};
 use crate::stick_table::route::{Assignment, Route};
 use crate::stick_table::{
@@ -118,7 +117,7 @@ impl Lookups {
         let is_idle = entry.open == 0 && entry.hold == Hold::No;
         let seen = self.cx.replica.stick(key);
         let is_settled = |seen: &ReplicaEntry| {
-            seen.made_by.is_none() || self.cx.replica.version() >= STATUS_HISTORY
+            seen.made_by.is_none() || Capability::StatusHistory.is_in(self.cx.replica.version())
         };
         is_idle
             && !self.cx.uses_fallback()
@@ -130,7 +129,7 @@ impl Lookups {
     /// Returns whether failing health checks alone have taken the group out, so that its clients
     /// may get another group.
     fn is_dead(&self, group: StickId) -> bool {
-        let is_understood = self.cx.replica.version() >= IDLE_CHECKS;
+        let is_understood = Capability::IdleChecks.is_in(self.cx.replica.version());
         is_understood && self.cx.replica.peek_agreed().is_out_by_checks(group)
     }
 
@@ -139,7 +138,7 @@ impl Lookups {
     /// the second case, refuses the connection if no other group is available. Returns `None` if
     /// the client stays.
     pub fn leave_if_outranked(&self, ask: &RouteRequest<'_>) -> Option<Route> {
-        if !ask.groups.has_preferences() || self.cx.replica.version() < SERVICES {
+        if !ask.groups.has_preferences() || !Capability::Services.is_in(self.cx.replica.version()) {
             return None;
         }
         let latest = match ask.client {

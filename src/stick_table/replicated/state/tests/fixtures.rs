@@ -11,6 +11,7 @@ use crate::groups::{GroupRegistry, Status, StickId};
 use crate::stick_table::listing::EntryView;
 pub(in crate::stick_table) use crate::stick_table::listing::Sharded;
 use crate::stick_table::replicated::agreed::AgreedGroup;
+use crate::stick_table::replicated::capability::Capability;
 use crate::stick_table::replicated::codec::encode;
 use crate::stick_table::replicated::ops::*;
 use crate::stick_table::replicated::replica::{Replica, ReplicaEntry};
@@ -62,7 +63,7 @@ impl TestLog {
     /// that introduced idle checks.
     pub fn with_idle_checks(config: &MemberConfig) -> TestLog {
         let mut log = TestLog::new();
-        log.state.use_version(IDLE_CHECKS);
+        log.state.use_version(Capability::IdleChecks.since());
         for node in [A, B, C] {
             log.set_config(node, config);
         }

@@ -4,6 +4,7 @@
 use super::fixtures::*;
 use crate::groups::{Status, StickId};
 use crate::stick_table::Key;
+use crate::stick_table::replicated::capability::Capability;
 use crate::stick_table::replicated::ops::*;
 use crate::stick_table::replicated::snapshot::digest;
 
@@ -271,7 +272,7 @@ fn a_new_client_with_several_connects_leaves_a_dead_server() {
     log.given(B, &key(1), 1);
     log.found(&[1], Status::Draining);
     assert_eq!(unreached(&mut log, &key(1)), Outcome::Stale, "older rules");
-    log.state.use_version(STATUS_HISTORY);
+    log.state.use_version(Capability::StatusHistory.since());
     assert_eq!(unreached(&mut log, &key(1)), Outcome::Done);
     assert_eq!(log.assign(B, &key(1), 2), Outcome::Fenced);
     log.all_checked();
@@ -281,7 +282,7 @@ fn a_new_client_with_several_connects_leaves_a_dead_server() {
 #[test]
 fn a_failover_without_a_connection_waits_as_long_as_a_connection_would() {
     let mut log = TestLog::with_idle_checks(&config_of(&[1, 2, 3]));
-    log.state.use_version(FAILOVERS);
+    log.state.use_version(Capability::Failovers.since());
     visit(&mut log, &key(1));
     let fail_over = |log: &mut TestLog, version, to| {
         let (key, to) = (key(1), StickId(to));

@@ -2,13 +2,14 @@
 
 use super::fixtures::*;
 use crate::groups::StickId;
-use crate::stick_table::replicated::ops::{Op, Outcome, QUESTIONS};
+use crate::stick_table::replicated::capability::Capability;
+use crate::stick_table::replicated::ops::{Op, Outcome};
 
 /// Creates a cluster in which client 1 has group 1. If `is_held`, the client has an open connection
 /// on node B; otherwise that connection has closed.
 fn with_client(is_held: bool) -> TestLog {
     let mut log = TestLog::with_idle_checks(&config_of(&[1, 2, 3]));
-    log.state.use_version(QUESTIONS);
+    log.state.use_version(Capability::Questions.since());
     let version = log.given(B, &key(1), 1).version;
     if is_held {
         log.hold(B, &key(1), version);

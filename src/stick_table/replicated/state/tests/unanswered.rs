@@ -6,6 +6,7 @@ use tcpffee_raft::ids::LogTime;
 
 use super::fixtures::*;
 use crate::groups::{Status, StickId};
+use crate::stick_table::replicated::capability::Capability;
 use crate::stick_table::replicated::ops::*;
 use crate::stick_table::replicated::snapshot::digest;
 
@@ -24,7 +25,7 @@ fn limit(max_entries: u64, full: StickTableFull) -> MemberConfig {
 
 fn small(max_entries: u64, full: StickTableFull) -> TestLog {
     let mut log = TestLog::with_idle_checks(&limit(max_entries, full));
-    log.state.use_version(UNANSWERED_CLIENTS);
+    log.state.use_version(Capability::UnansweredClients.since());
     log
 }
 
@@ -265,10 +266,10 @@ fn older_versions_have_no_unanswered_clients() {
     assert_eq!(log.ask_udp(1, 1), Outcome::Stale);
     log.given(A, &key(1), 1);
     assert_eq!(log.deliver(1), Some(Outcome::Stale));
-    log.state.use_version(UNANSWERED_CLIENTS);
+    log.state.use_version(Capability::UnansweredClients.since());
     log.deliver(1);
     assert!(log.is_unanswered(1));
-    log.state.rules = IDLE_CHECKS;
+    log.state.rules = Capability::IdleChecks.since();
     let bytes = try_read(&mut *log.state.snapshot()).unwrap();
     assert!(TestLog::empty().state.restore(&mut &bytes[..]).is_err());
 }

@@ -1,0 +1,84 @@
+//! Names what each version of the stick table's commands and snapshots has added.
+//!
+//! A cluster uses the newest version that all of its members support. Code asks whether that
+//! version has a [`Capability`], and does not compare version numbers.
+
+/// A feature of the replicated stick table that nodes of older releases do not have.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Capability {
+    /// All nodes report whether a client has open connections (`Op::Returned`, `Op::Unreached`,
+    /// `Op::Checked`).
+    IdleChecks,
+    /// The state keeps the past statuses of groups, and `Op::Unreached` also applies to sticks
+    /// without an established connection.
+    StatusHistory,
+    /// UDP clients that no server has answered get a rank of their own (`Op::AssignUnanswered`,
+    /// `Op::RenewUnanswered`).
+    UnansweredClients,
+    /// A second connection is not enough to give a client the rank that is evicted last. The client
+    /// must have exchanged data (`Op::Exchanged`).
+    Exchanges,
+    /// A node writes the clients that it has served without a leader into the log (`Op::Claim`,
+    /// `Op::Claiming`, `Op::Expire`).
+    Claims,
+    /// The log holds operators' orders, and records which nodes are witnesses (`Op::Order`,
+    /// `Op::Witness`).
+    Orders,
+    /// The log holds the labels of stick ids, and the addresses in use (`Op::Labels`,
+    /// `Op::Address`).
+    Labels,
+    /// The log has operations for services (`Op::Leave`, `Op::Discovered`, `Op::ServiceKeys`). The
+    /// stick of `key = "everybody"` lasts a year, regardless of `expiration`.
+    Services,
+    /// Operators can place a client, and ask all nodes about open connections (`Op::Place`,
+    /// `Op::Ask`, `Op::Answer`).
+    Questions,
+    /// A node announces its start (`Op::Starting`). The flags of `Op::Claiming` and `Op::Starting`
+    /// are cleared when their node goes silent. A claim for a client last seen before a crash never
+    /// makes the stick look recently used.
+    Starts,
+    /// The state machine itself applies operators' drain and disable orders (`Op::DerivedOrder`). A
+    /// node's configuration therefore gives each group's status without those orders, and includes
+    /// `MemberGroup::identity`.
+    AppliedOrders,
+    /// The log has `Op::FailOver` and the ranks of backup groups. It also records whether an order
+    /// came from an operator, or from a health check with `rise = "manual"`.
+    Failovers,
+    /// Each service has its own `expiration`, and a full table evicts from the service with the
+    /// most sticks.
+    Shares,
+    /// Sticks can be imported (`Op::Import`), and `Op::RenewUnanswered` also cancels an operator's
+    /// pending move of the client.
+    Imports,
+    /// A node without a leader chooses a client's group by hashing each group's stick id. Older
+    /// versions hash the group numbers from the configuration.
+    HashedStickIds,
+}
+
+impl Capability {
+    /// Returns the first command version that has this capability.
+    pub const fn since(self) -> u16 {
+        match self {
+            Self::IdleChecks => 2,
+            Self::StatusHistory
+            | Self::UnansweredClients
+            | Self::Exchanges
+            | Self::Claims
+            | Self::Orders
+            | Self::Labels
+            | Self::Services
+            | Self::Questions => 3,
+            Self::Starts
+            | Self::AppliedOrders
+            | Self::Failovers
+            | Self::Shares
+            | Self::Imports
+            | Self::HashedStickIds => 4,
+        }
+    }
+
+    /// Returns whether the command version or snapshot format `version` has this capability.
+    pub fn is_in(self, version: u16) -> bool {
+        version >= self.since()
+    }
+}
