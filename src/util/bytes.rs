@@ -151,7 +151,12 @@ impl<'a> Reader<'a> {
         text.map(str::to_owned).map_err(|_| Malformed::Text)
     }
 
-    fn checked_count(&self, count: u64, limit: usize, item_bytes: usize) -> Result<usize> {
+    pub(super) fn checked_count(
+        &self,
+        count: u64,
+        limit: usize,
+        item_bytes: usize,
+    ) -> Result<usize> {
         if count > limit as u64 {
             return Err(Malformed::TooLong(count));
         }

@@ -5,6 +5,7 @@ pub mod bytes; // decodes and encodes binary file and wire formats
 pub mod clock; // the process's monotonic clock
 pub mod event_log; // keeps the most recent events for the API and the dashboard
 pub mod histogram; // counts durations in buckets with fixed bounds
+pub(crate) mod layout; // declares a binary layout once, for encoding and decoding
 pub mod liveness; // tracks how long each node has been silent towards the Raft leader
 pub(crate) mod locks; // locks mutexes without regard to poisoning
 pub(crate) mod node_hosts; // replaces generated node ids with host names in messages

@@ -5,15 +5,15 @@
 //! exactly one encoding.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
-use bytes::{BufMut, Bytes};
+use bytes::Bytes;
 use tcpffee_raft::ids::{Index, NodeId};
 
 use crate::groups::StickId;
 use crate::health::check_id::{CheckId, CheckKey};
 use crate::health::streak::CheckState;
 use crate::util::bytes::{Malformed, Reader};
+use crate::util::layout::{Content, Fixed, Layout, List, Map, Result, layouts};
 
 use super::command::{Command, MAX_CHECKS, MAX_CHECKS_OF_NODE, MAX_NODES, Reply, ReplyStatus};
 use super::state::{NodeReport, VoteState};
@@ -27,230 +27,109 @@ const CHECK_BYTES: usize = 4 + 8 + 1;
 pub(super) const MAX_STATE_BYTES: usize =
     MAX_NODES * (2 * MAX_CHECKS_OF_NODE * CHECK_BYTES + 64) + 64;
 
-// The first byte of an encoded command, which gives its kind.
-const REGISTER: u8 = 1;
-const CHANGE_VOTES: u8 = 2;
-const SET_ALIVE: u8 = 3;
+/// The usual layout of each value in this format. Numbers have a fixed width.
+struct Wide;
 
-// The byte that encodes the state of a check.
-const PASSING: u8 = 0;
-const FAILING: u8 = 1;
-/// The state byte in a `ChangeVotes` command for a check that the node no longer has.
-const REMOVED: u8 = 2;
+/// The layout of at most `MAX` checks, each with a state.
+type Checks<const MAX: usize> = Map<Wide, Wide, MAX, Fixed>;
 
-type Result<T> = std::result::Result<T, Malformed>;
+layouts! { Wide:
+    struct NodeId { 0: Fixed };
+    struct Index { 0: Fixed };
+    struct StickId { 0: Fixed };
+    struct CheckId { 0: Fixed };
+    struct CheckKey { group, check };
+    enum CheckState {
+        0: [] => (CheckState::Passing),
+        1: [] => (CheckState::Failing),
+    };
+    // `None` stands for a check that the node no longer has.
+    enum Option<CheckState> {
+        0: [] => (Some(CheckState::Passing)),
+        1: [] => (Some(CheckState::Failing)),
+        2: [] => (None),
+    };
+    enum Command {
+        1: [node, boot: Fixed, checks: Changes] => (Command::Register { node, boot, checks }),
+        2: [node, boot: Fixed, changes: Changes] => (Command::ChangeVotes { node, boot, changes }),
+        3: [nodes] => (Command::SetAlive { nodes }),
+    };
+    struct Reply { index, status };
+    enum ReplyStatus {
+        0: [] => (ReplyStatus::Done),
+        1: [] => (ReplyStatus::NotRegistered),
+        2: [] => (ReplyStatus::TooMany),
+        3: [] => (ReplyStatus::Malformed),
+    };
+    struct VoteState {
+        index, members, alive, reports: Map<Self, Content<Self>, MAX_NODES, Fixed>,
+        verdicts: Content<Checks<{ MAX_NODES * MAX_CHECKS_OF_NODE }>>
+    };
+    struct NodeReport { boot: Fixed, is_registered: Fixed, checks: Checks<MAX_CHECKS_OF_NODE> };
+}
+
+/// The layout of a command's list of checks. It is stored as a map, so encoding sorts the list and
+/// drops duplicates.
+struct Changes;
+
+impl<T: Copy> Layout<Vec<(CheckKey, T)>> for Changes
+where
+    Wide: Layout<T>,
+{
+    fn put(out: &mut Vec<u8>, checks: &Vec<(CheckKey, T)>) {
+        <Checks<MAX_CHECKS> as Layout<BTreeMap<CheckKey, T>>>::put(
+            out,
+            &BTreeMap::from_iter(checks.iter().copied()),
+        );
+    }
+
+    fn get(reader: &mut Reader<'_>) -> Result<Vec<(CheckKey, T)>> {
+        let checks = <Checks<MAX_CHECKS> as Layout<BTreeMap<CheckKey, T>>>::get(reader)?;
+        Ok(checks.into_iter().collect())
+    }
+}
+
+impl Layout<BTreeSet<NodeId>> for Wide {
+    fn put(out: &mut Vec<u8>, nodes: &BTreeSet<NodeId>) {
+        List::<Self, MAX_NODES, Fixed>::put(out, &Vec::from_iter(nodes.iter().copied()));
+    }
+
+    fn get(reader: &mut Reader<'_>) -> Result<BTreeSet<NodeId>> {
+        let nodes: Vec<NodeId> = List::<Self, MAX_NODES, Fixed>::get(reader)?;
+        if !nodes.is_sorted_by(|one, next| one < next) {
+            return Err(Malformed::Disorder);
+        }
+        Ok(nodes.into_iter().collect())
+    }
+}
 
 pub(super) fn encode_command(command: &Command) -> Bytes {
-    let mut out = Vec::new();
-    match command {
-        Command::Register { node, boot, checks } => {
-            out.put_u8(REGISTER);
-            out.put_u64_le(node.0);
-            out.put_u64_le(*boot);
-            put_checks(&mut out, &checks.iter().copied().collect());
-        }
-        Command::ChangeVotes {
-            node,
-            boot,
-            changes,
-        } => {
-            out.put_u8(CHANGE_VOTES);
-            out.put_u64_le(node.0);
-            out.put_u64_le(*boot);
-            let changes: BTreeMap<_, _> = changes.iter().copied().collect();
-            put_count(&mut out, changes.len());
-            for (key, state) in changes {
-                put_check(&mut out, key, state.map_or(REMOVED, state_byte));
-            }
-        }
-        Command::SetAlive { nodes } => {
-            out.put_u8(SET_ALIVE);
-            put_nodes(&mut out, nodes);
-        }
-    }
-    out.into()
+    Wide::encode(command).into()
 }
 
 pub(super) fn decode_command(body: &[u8]) -> Result<Command> {
-    let mut reader = Reader::new(body);
-    let command = match reader.u8()? {
-        REGISTER => Command::Register {
-            node: NodeId(reader.u64()?),
-            boot: reader.u64()?,
-            checks: read_checks(&mut reader, MAX_CHECKS, state_from)?,
-        },
-        CHANGE_VOTES => Command::ChangeVotes {
-            node: NodeId(reader.u64()?),
-            boot: reader.u64()?,
-            changes: read_checks(&mut reader, MAX_CHECKS, |byte| match byte {
-                REMOVED => Ok(None),
-                byte => state_from(byte).map(Some),
-            })?,
-        },
-        SET_ALIVE => Command::SetAlive {
-            nodes: read_nodes(&mut reader)?,
-        },
-        other => return Err(Malformed::UnknownKind(other)),
-    };
-    reader.finish()?;
-    Ok(command)
+    Wide::decode(body)
 }
 
 pub(super) fn encode_reply(reply: Reply) -> Bytes {
-    let mut out = Vec::with_capacity(9);
-    out.put_u64_le(reply.index.0);
-    out.put_u8(match reply.status {
-        ReplyStatus::Done => 0,
-        ReplyStatus::NotRegistered => 1,
-        ReplyStatus::TooMany => 2,
-        ReplyStatus::Malformed => 3,
-    });
-    out.into()
+    Wide::encode(&reply).into()
 }
 
 pub(super) fn decode_reply(bytes: &[u8]) -> Result<Reply> {
-    let mut reader = Reader::new(bytes);
-    let reply = Reply {
-        index: Index(reader.u64()?),
-        status: match reader.u8()? {
-            0 => ReplyStatus::Done,
-            1 => ReplyStatus::NotRegistered,
-            2 => ReplyStatus::TooMany,
-            3 => ReplyStatus::Malformed,
-            other => return Err(Malformed::UnknownKind(other)),
-        },
-    };
-    reader.finish()?;
-    Ok(reply)
+    Wide::decode(bytes)
 }
 
 /// Encodes the health-check votes and the agreed check states as the content of a Raft snapshot.
 pub(super) fn encode_state(state: &VoteState) -> Vec<u8> {
-    let mut out = Vec::new();
-    out.put_u16_le(STATE_VERSION);
-    out.put_u64_le(state.index.0);
-    put_nodes(&mut out, &state.members);
-    put_nodes(&mut out, &state.alive);
-    put_count(&mut out, state.reports.len());
-    for (node, report) in &state.reports {
-        out.put_u64_le(node.0);
-        out.put_u64_le(report.boot);
-        out.put_u8(report.is_registered.into());
-        put_checks(&mut out, &report.checks);
-    }
-    put_checks(&mut out, &state.verdicts);
+    let mut out = STATE_VERSION.to_le_bytes().to_vec();
+    Wide::put(&mut out, state);
     out
 }
 
 pub(super) fn decode_state(bytes: &[u8]) -> Result<VoteState> {
-    let mut reader = Reader::new(bytes);
-    match reader.u16()? {
-        STATE_VERSION => {}
-        other => return Err(Malformed::UnknownVersion(other)),
+    let (version, state) = bytes.split_first_chunk().ok_or(Malformed::Truncated)?;
+    match u16::from_le_bytes(*version) {
+        STATE_VERSION => Wide::decode(state),
+        other => Err(Malformed::UnknownVersion(other)),
     }
-    let index = Index(reader.u64()?);
-    let members = read_nodes(&mut reader)?;
-    let alive = read_nodes(&mut reader)?;
-    let mut reports = BTreeMap::new();
-    for _ in 0..reader.count(MAX_NODES, 1)? {
-        let node = NodeId(reader.u64()?);
-        if reports
-            .last_key_value()
-            .is_some_and(|(last, _)| *last >= node)
-        {
-            return Err(Malformed::Disorder);
-        }
-        let report = NodeReport {
-            boot: reader.u64()?,
-            is_registered: reader.flag()?,
-            checks: read_states(&mut reader, MAX_CHECKS_OF_NODE)?,
-        };
-        reports.insert(node, Arc::new(report));
-    }
-    let verdicts = Arc::new(read_states(&mut reader, MAX_NODES * MAX_CHECKS_OF_NODE)?);
-    reader.finish()?;
-    Ok(VoteState {
-        index,
-        members,
-        alive,
-        reports,
-        verdicts,
-    })
-}
-
-fn state_byte(state: CheckState) -> u8 {
-    match state {
-        CheckState::Passing => PASSING,
-        CheckState::Failing => FAILING,
-    }
-}
-
-fn state_from(byte: u8) -> Result<CheckState> {
-    match byte {
-        PASSING => Ok(CheckState::Passing),
-        FAILING => Ok(CheckState::Failing),
-        other => Err(Malformed::UnknownKind(other)),
-    }
-}
-
-fn put_count(out: &mut Vec<u8>, count: usize) {
-    out.put_u32_le(u32::try_from(count).expect("all limits are far below 2^32"));
-}
-
-fn put_check(out: &mut Vec<u8>, key: CheckKey, state: u8) {
-    out.put_u32_le(key.group.0);
-    out.put_u64_le(key.check.0);
-    out.put_u8(state);
-}
-
-fn put_checks(out: &mut Vec<u8>, checks: &BTreeMap<CheckKey, CheckState>) {
-    put_count(out, checks.len());
-    for (key, state) in checks {
-        put_check(out, *key, state_byte(*state));
-    }
-}
-
-/// Reads a sorted list of at most `limit` checks. `state` decodes the state byte of each check.
-fn read_checks<T>(
-    reader: &mut Reader<'_>,
-    limit: usize,
-    state: impl Fn(u8) -> Result<T>,
-) -> Result<Vec<(CheckKey, T)>> {
-    let count = reader.count(limit, CHECK_BYTES)?;
-    let mut checks: Vec<(CheckKey, T)> = Vec::with_capacity(count);
-    for _ in 0..count {
-        let key = CheckKey {
-            group: StickId(reader.u32()?),
-            check: CheckId(reader.u64()?),
-        };
-        if checks.last().is_some_and(|(last, _)| *last >= key) {
-            return Err(Malformed::Disorder);
-        }
-        checks.push((key, state(reader.u8()?)?));
-    }
-    Ok(checks)
-}
-
-fn read_states(reader: &mut Reader<'_>, limit: usize) -> Result<BTreeMap<CheckKey, CheckState>> {
-    let checks = read_checks(reader, limit, state_from)?;
-    Ok(checks.into_iter().collect())
-}
-
-fn put_nodes(out: &mut Vec<u8>, nodes: &BTreeSet<NodeId>) {
-    put_count(out, nodes.len());
-    for node in nodes {
-        out.put_u64_le(node.0);
-    }
-}
-
-fn read_nodes(reader: &mut Reader<'_>) -> Result<BTreeSet<NodeId>> {
-    let mut nodes = BTreeSet::new();
-    for _ in 0..reader.count(MAX_NODES, 8)? {
-        let node = NodeId(reader.u64()?);
-        if nodes.last().is_some_and(|last| *last >= node) {
-            return Err(Malformed::Disorder);
-        }
-        nodes.insert(node);
-    }
-    Ok(nodes)
 }

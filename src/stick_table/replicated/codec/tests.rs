@@ -147,6 +147,7 @@ fn ops() -> impl Strategy<Value = Op> {
             expires: LogTime(expires)
         }),
         (orders(), group_ids()).prop_map(|(order, number)| Op::Order { order, number }),
+        (orders(), indexes()).prop_map(|(order, seen)| Op::DerivedOrder { order, seen }),
         Just(Op::Witness),
         any::<bool>().prop_map(Op::Claiming),
         any::<bool>().prop_map(Op::Starting),
@@ -310,6 +311,23 @@ proptest! {
     }
 }
 
+/// Each line of the file has an operation as release 0.3.0 has encoded it, in hexadecimal, and the
+/// operation's `Debug` text. A round trip alone would not notice two fields that have changed places.
+#[test]
+fn every_kind_of_operation_keeps_its_released_bytes() {
+    let mut kinds = Vec::new();
+    for line in include_str!("released_ops.txt").lines() {
+        let (hex, text) = line.split_once(' ').unwrap();
+        let byte = |at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap();
+        let bytes = Vec::from_iter((0..hex.len()).step_by(2).map(byte));
+        let op: Op = Compact::decode(&bytes).unwrap();
+        assert_eq!(format!("{op:?}"), text);
+        assert_eq!(Compact::encode(&op), bytes);
+        kinds.push(bytes[0]);
+    }
+    assert_eq!(kinds, Vec::from_iter(0..40));
+}
+
 #[test]
 fn more_operations_than_a_batch_may_have_are_refused() {
     let batch = |ops| Batch {
@@ -330,9 +348,9 @@ fn a_long_reason_is_cut_at_a_character() {
         reason: "é".repeat(MAX_REASON_BYTES),
     };
     let mut out = Vec::new();
-    put_health_statuses(&mut out, &[health]);
-    let read = get_health_statuses(&mut Reader::new(&out)).unwrap();
-    assert_eq!(read[0].reason, "é".repeat(MAX_REASON_BYTES / 2));
+    Compact::put(&mut out, &health);
+    let read: HealthStatus = Compact::decode(&out).unwrap();
+    assert_eq!(read.reason, "é".repeat(MAX_REASON_BYTES / 2));
 }
 
 #[test]
@@ -366,8 +384,8 @@ fn duplicate_and_unordered_groups_are_refused() {
             groups: ids.map(group).to_vec(),
             ..MemberConfig::default()
         };
-        put_member_config(&mut out, &config);
-        let read = get_member_config(&mut Reader::new(&out));
+        Compact::put(&mut out, &config);
+        let read: Result<MemberConfig> = Compact::decode(&out);
         assert_eq!(read, Err(Malformed::Disorder));
     }
 }

@@ -99,7 +99,7 @@ pub(in super::super) struct Settings {
 
 /// The replicated state other than the sticks, in the form that the state machine changes. Workers
 /// read the derived [`Agreed`].
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(in super::super) struct Agreement {
     /// Whether a membership entry of the log has been applied. Until then, every node that sends
     /// its configuration becomes a member. This happens in a cluster that starts from a standalone
