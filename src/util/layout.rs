@@ -47,6 +47,7 @@ pub(crate) trait Layout<T> {
 /// - `enum Name { 7: [a, b] => (Name::Variant { a, b }), };` stores the kind byte 7, then `a` and
 ///   `b`. The part in parentheses is both the pattern for encoding and the expression for decoding.
 ///   With `if condition` after it, only values that meet the condition are encoded as this kind.
+///   Encoding uses the first line that matches. Decoding does not check the condition.
 macro_rules! layouts {
     (@of) => { Self };
     (@of $of:ty) => { $of };
@@ -123,8 +124,9 @@ macro_rules! layouts {
 }
 pub(crate) use layouts;
 
-/// An output buffer or a [`Reader`]. A function that takes either one declares a layout whose parts
-/// fill fields of existing values, as the parts that later format versions have added do.
+/// An output buffer or a [`Reader`], so that one function can both write and read a layout. This
+/// suits fields that a later format version has appended, which are read into existing values. Such
+/// a function needs mutable values, so a writer passes it a copy.
 pub(crate) trait Transfer {
     /// Writes `value` to the buffer, or replaces it by the reader's next value.
     fn field<L: Layout<T>, T>(&mut self, value: &mut T) -> Result<()>;
@@ -268,7 +270,7 @@ impl<T: Clone, L: Layout<T>, const MAX: usize> Layout<Arc<[T]>> for List<L, MAX>
 }
 
 /// The layout of a map: a [`List`] of keys in layout `K`, each followed by its value in layout `V`.
-/// Decoding rejects keys that are not in ascending order, so each map has one encoding.
+/// Decoding rejects keys that are not in ascending order.
 pub(crate) struct Map<K, V, const MAX: usize, Count = Varint>(PhantomData<(K, V, Count)>);
 
 impl<X: Ord, Y, K: Layout<X>, V: Layout<Y>, const MAX: usize, Count: Layout<u32>>

@@ -1,7 +1,7 @@
 //! Locks mutexes without regard to poisoning.
 //!
-//! A panic in any thread ends the program, so only a thread that runs until the exit can meet a
-//! poisoned mutex. A second panic there would hide the first one.
+//! A panic in any thread ends the program before a mutex can be poisoned. In tests and in programs
+//! that use this library, a second panic at a poisoned mutex would only hide the first one.
 
 use std::sync::{LockResult, Mutex, MutexGuard, PoisonError};
 

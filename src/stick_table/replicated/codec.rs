@@ -68,6 +68,7 @@ layouts! { Compact:
         5: [key, version, activity] => (Op::Renew { key, version, activity }),
         6: [key, version, activity] => (Op::Release { key, version, activity }),
         7: [key] => (Op::Remove { key }),
+        // Kind 34 must come before kind 8, which matches every configuration.
         34: [config: WithDetails] => (Op::SetConfig(config)) if config.has_details(),
         8: [config] => (Op::SetConfig(config)),
         9: [node, boot: Fixed] => (Op::Unregister { node, boot }),

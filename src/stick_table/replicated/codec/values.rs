@@ -24,7 +24,7 @@ use crate::util::layout::{
 /// The usual layout of each value in the stick table's commands and snapshots. Numbers are varints.
 pub(in super::super) struct Compact;
 
-/// The layout of a list with at most one item for each group.
+/// The layout of a list of at most 4096 items, which is the most groups that a file may have.
 pub(in super::super) type PerGroup<L> = List<L, MAX_GROUPS>;
 
 layouts! { Compact:

@@ -30,8 +30,7 @@ use crate::util::layout::{
     Content, Fixed, Layout, List, Map, Maybe, Result, Text, Transfer, layouts,
 };
 
-/// The first snapshot format, which every release can read. A format has the number of the command
-/// version whose state it can hold.
+/// The first snapshot format, which every release can read.
 pub(in super::super) const FORMAT: u8 = 1;
 
 /// The maximum size of a snapshot's header.
@@ -62,8 +61,8 @@ pub(super) struct Header {
     pub evictions_due: u64,
 }
 
-/// Returns the snapshot format for `state`, which depends on the newest command version that it has
-/// applied.
+/// Returns the snapshot format for `state`. The format has the same number as the newest command
+/// version that the state has applied.
 pub(super) fn of(state: &TableState) -> u8 {
     u8::try_from(state.rules).expect("there are few versions")
 }
@@ -157,8 +156,8 @@ impl Header {
 /// The layout of a shared map whose values each have the log index of their last change.
 type LoggedMap<const MAX: usize> = Content<Map<Compact, Compact, MAX>>;
 
-// `Header::transfer` stores most of the fields that get a default here. `Counts::entries` is not
-// stored, because the sticks are counted as they are restored.
+// `Counts::entries`, `Counts::hits` and `Agreement::agreed` are never stored. `Header::transfer`
+// stores the other fields that get a default here, in the formats that have them.
 layouts! { Compact:
     struct Counts {
         assignments, reassignments, moves, expiries, evictions, refusals;
