@@ -242,9 +242,11 @@ class Api:
             elif not inner["is_synthetic"]:
                 default = listed([self.type(inner["default"])], " = ")
                 texts.append(parameter["name"] + listed([self.bounds(inner["bounds"])], ": ") + default)
-        for kind, inner in map(kind_of, generics["where_predicates"]):
-            is_bound = kind == "bound_predicate"
-            texts.append(f"{self.type(inner['type'])}: {self.bounds(inner['bounds'])}" if is_bound else str(inner))
+        # The order of `where` clauses means nothing. For auto traits it follows from private fields.
+        texts += sorted(
+            f"{self.type(inner['type'])}: {self.bounds(inner['bounds'])}" if kind == "bound_predicate" else str(inner)
+            for kind, inner in map(kind_of, generics["where_predicates"])
+        )
         return listed(texts, "<", ">")
 
 
