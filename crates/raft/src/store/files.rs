@@ -35,9 +35,6 @@ pub trait Files: Clone + Send + Sync + 'static {
     /// Takes an exclusive lock on the file at `path`, creating the file if needed. Returns `None`
     /// if the file is already locked.
     fn lock(&self, path: &Path) -> io::Result<Option<Self::Lock>>;
-    /// Releases a lock just before the store drops its guard, if dropping alone may not release it.
-    #[doc(hidden)]
-    fn unlock(_lock: &Self::Lock) {}
     /// Returns the number of bytes that this process can still use on the disk that holds `folder`.
     fn free_bytes(&self, folder: &Path) -> io::Result<u64>;
 }
@@ -139,12 +136,6 @@ impl Files for SystemFiles {
             Err(Errno::WOULDBLOCK) => Ok(None),
             Err(error) => Err(error.into()),
         }
-    }
-
-    /// Closing the file would not be enough. A child process that another thread is starting has a
-    /// copy of every descriptor until it calls exec(2), and that copy would keep the lock.
-    fn unlock(lock: &File) {
-        let _ = flock(lock, FlockOperation::Unlock);
     }
 
     fn free_bytes(&self, folder: &Path) -> io::Result<u64> {

@@ -1,7 +1,11 @@
 //! File operations on the locked folder of an open store.
 
+use std::any::Any;
+use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+
+use rustix::fs::{FlockOperation, flock};
 
 use super::error::StoreError;
 use super::files::Files;
@@ -21,8 +25,13 @@ pub(super) struct StoreFolder<F: Files> {
 pub(super) struct FolderLock<F: Files>(pub(super) F::Lock);
 
 impl<F: Files> Drop for FolderLock<F> {
+    /// Unlocks a real file explicitly, because closing it is not enough. A child process that
+    /// another thread is starting has a copy of every descriptor until it calls exec(2), and that
+    /// copy would keep the lock.
     fn drop(&mut self) {
-        F::unlock(&self.0);
+        if let Some(file) = <dyn Any>::downcast_ref::<File>(&self.0) {
+            let _ = flock(file, FlockOperation::Unlock);
+        }
     }
 }
 

@@ -141,10 +141,6 @@ impl Files for Disk {
         SystemFiles.lock(path)
     }
 
-    fn unlock(lock: &File) {
-        SystemFiles::unlock(lock);
-    }
-
     fn free_bytes(&self, folder: &Path) -> io::Result<u64> {
         match self.0.is_full.is_on() {
             true => Ok(0),
