@@ -103,7 +103,7 @@ fn a_slot_is_released_if_the_client_is_refused_or_leaves() {
             false => rig.answer(ticket, Route::Refuse(Refusal::NoQuorum)),
         }
         wait_for("the slot", || rig.counters().slots.taken() == 0);
-        assert!(rig.table.has("abandoned"), "the old answer is given back");
+        wait_for("the old answer given back", || rig.table.has("abandoned"));
         rig.proxy.quit();
     }
 }
