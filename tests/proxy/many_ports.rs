@@ -26,36 +26,36 @@ fn crowded(fleet: &Fleet, settings: &Settings) -> Proxy {
 
 #[test]
 fn a_thousand_ports_closed_by_mistake_open_again_at_once() {
-    let fleet = Fleet::on_ports(1, &[PORT, 10_500]);
-    let full = with_ports(&fleet.settings, "10000-10999").set("workers", 2);
+    let fleet = Fleet::on_ports(1, &[PORT, 27_500]);
+    let full = with_ports(&fleet.settings, "27000-27999").set("workers", 2);
     let slip = fleet.settings.clone().ports(&[PORT]).set("workers", 2);
     let mut proxy = crowded(&fleet, &full);
     for _ in 0..3 {
         proxy.reload_ok(&slip);
         proxy.reload_ok(&full);
-        assert_eq!(fleet.served_by(0, 10_500), "g0");
+        assert_eq!(fleet.served_by(0, 27_500), "g0");
     }
     assert!(!proxy.log.text().contains("accepting pauses"));
 }
 
 #[test]
 fn a_thousand_ports_are_replaced_without_descriptors_for_both() {
-    let fleet = Fleet::on_ports(1, &[PORT, 10_500, 11_500]);
-    let one = with_ports(&fleet.settings, "10000-10999").set("workers", 2);
-    let other = with_ports(&fleet.settings, "11000-11999").set("workers", 2);
+    let fleet = Fleet::on_ports(1, &[PORT, 27_500, 28_500]);
+    let one = with_ports(&fleet.settings, "27000-27999").set("workers", 2);
+    let other = with_ports(&fleet.settings, "28000-28999").set("workers", 2);
     let mut proxy = crowded(&fleet, &one);
-    let (_, open) = client::greet(fleet.block.client(0), fleet.listener(10_500)).unwrap();
+    let (_, open) = client::greet(fleet.block.client(0), fleet.listener(27_500)).unwrap();
     // While one of the new ports is taken, nothing changes.
-    let taken = TcpListener::bind(fleet.listener(11_999)).unwrap();
+    let taken = TcpListener::bind(fleet.listener(28_999)).unwrap();
     let answer = proxy.reload(&other);
     assert_eq!(answer.code, 1, "{}", answer.text);
-    assert!(answer.text.contains(":11999"), "{}", answer.text);
-    assert_eq!(fleet.served_by(0, 10_500), "g0");
+    assert!(answer.text.contains(":28999"), "{}", answer.text);
+    assert_eq!(fleet.served_by(0, 27_500), "g0");
     drop(taken);
     proxy.reload_ok(&other);
-    assert_eq!(fleet.served_by(0, 11_500), "g0");
+    assert_eq!(fleet.served_by(0, 28_500), "g0");
     eventually("the former ports are closed", || {
-        !process::listens(proxy.pid(), fleet.listener(10_500))
+        !process::listens(proxy.pid(), fleet.listener(27_500))
     });
     client::exchange(&open, b"still here").unwrap();
 }
@@ -67,7 +67,7 @@ fn an_open_connection_does_not_wait_for_thousands_of_ports() {
     const MOST: Duration = Duration::from_millis(60);
     let fleet = Fleet::new(1);
     let few = fleet.settings.clone().ports(&[PORT]).set("workers", 1);
-    let many = with_ports(&few, "10000-13999");
+    let many = with_ports(&few, "27000-30999");
     let mut proxy = Proxy::start(&few);
     let worker = process::threads(proxy.pid());
     let (worker, _) = *worker

@@ -362,7 +362,7 @@ fn a_reload_changes_bind_addresses() {
 fn a_reload_that_leaves_no_descriptors_for_connections_is_refused() {
     let fleet = Fleet::new(1);
     let mut proxy = Proxy::builder(&fleet.settings).descriptors(400).start();
-    let ports: Vec<u16> = (18_000..18_400).collect();
+    let ports: Vec<u16> = (31_000..31_400).collect();
     let answer = proxy.reload(&fleet.settings.clone().ports(&ports));
     assert_eq!(answer.code, 1, "{answer:?}");
     assert!(

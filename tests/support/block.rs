@@ -75,7 +75,8 @@ impl AddressBlock {
     }
 
     /// One of 64 ports for this test, for addresses that tests share (`::1`, `0.0.0.0`). They are
-    /// below the ephemeral range.
+    /// from 10,000 to 26,383, below the ephemeral range. No other test may listen on such a port,
+    /// even at an address of its own, because that would block the port on `0.0.0.0`.
     pub fn port(&self, number: u16) -> u16 {
         assert!(number < 64, "a block has 64 ports");
         10_000 + u16::from(self.number) * 64 + number
