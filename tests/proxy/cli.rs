@@ -12,7 +12,7 @@ use std::process::{Command, Output, Stdio};
 
 use crate::support;
 use rustix::process::{Pid, Signal, kill_process};
-use support::proxy::binary;
+use support::proxy::{binary, copy_binary};
 use support::{AddressBlock, Log, Proxy, Settings, client, eventually, netns};
 
 fn tcpffee(arguments: &[&str]) -> Output {
@@ -156,11 +156,7 @@ impl OrdinaryUser {
         let open = |path: &Path| {
             std::fs::set_permissions(path, Permissions::from_mode(0o777)).unwrap();
         };
-        // Let another process write the copy. A child that another test is starting would inherit
-        // this process's open file, and running the copy would fail with "Text file busy".
-        let mut copy = Command::new("cp");
-        copy.arg(binary()).arg(user.path("tcpffee"));
-        assert!(copy.status().unwrap().success());
+        copy_binary(&user.path("tcpffee"));
         std::fs::write(user.path("my.toml"), settings.text()).unwrap();
         for path in [user.path("."), user.path("tcpffee"), user.path("my.toml")] {
             open(&path);

@@ -17,6 +17,13 @@ use tempfile::TempDir;
 use super::wait::{PATIENCE, eventually, eventually_some, holds_within};
 use super::{Log, Settings, named_service, process};
 
+/// Copies the program under test to `path`. Another process writes the copy: a child that another test
+/// is starting would inherit this process's open file, and the copy would then be "Text file busy".
+pub fn copy_binary(path: &Path) {
+    let status = Command::new("cp").arg(binary()).arg(path).status();
+    assert!(status.expect("cp starts").success());
+}
+
 /// The program under test. Cargo builds it for the integration tests of its package.
 pub fn binary() -> &'static Path {
     static PATH: LazyLock<PathBuf> = LazyLock::new(|| {

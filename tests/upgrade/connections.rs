@@ -3,7 +3,6 @@
 use std::io::{Read, Write};
 use std::net::{IpAddr, Ipv6Addr, Shutdown, SocketAddr, TcpStream};
 use std::os::unix::net::UnixListener;
-use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -11,7 +10,7 @@ use socket2::{Domain, Socket, Type};
 
 use crate::support::bulk::{self, Pattern};
 use crate::support::client::{self, StreamEnd};
-use crate::support::proxy::binary;
+use crate::support::proxy::{binary, copy_binary};
 use crate::support::{
     AddressBlock, Backend, Fleet, Proxy, Settings, Traffic, Transfer, eventually, netns,
 };
@@ -52,14 +51,7 @@ fn upgrades_under_load_lose_no_byte_and_move_no_client() {
         .installed()
         .start();
     let other_build = proxy.state().path("other");
-    assert!(
-        Command::new("cp")
-            .arg(binary())
-            .arg(&other_build)
-            .status()
-            .unwrap()
-            .success()
-    );
+    copy_binary(&other_build);
     let greet = |number| {
         client::greet(fleet.block.client(number), fleet.listener(PORT))
             .unwrap()
