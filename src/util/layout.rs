@@ -9,7 +9,7 @@ use std::marker::PhantomData;
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
-use super::bytes::{Malformed, Reader, put_text, put_varint};
+use super::bytes::{Malformed, Reader, put_option, put_text, put_varint};
 
 /// The result of decoding.
 pub(crate) type Result<T> = std::result::Result<T, Malformed>;
@@ -199,8 +199,7 @@ pub(crate) struct Maybe<L>(PhantomData<L>);
 
 impl<T, L: Layout<T>> Layout<Option<T>> for Maybe<L> {
     fn put(out: &mut Vec<u8>, value: &Option<T>) {
-        out.push(value.is_some().into());
-        value.iter().for_each(|value| L::put(out, value));
+        put_option(out, value.as_ref(), L::put);
     }
 
     fn get(reader: &mut Reader<'_>) -> Result<Option<T>> {
