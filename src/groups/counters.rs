@@ -11,6 +11,7 @@ use super::changes::{Watchers, note_change};
 use super::failures::LastFailure;
 use super::ranking::LastTurns;
 use super::slots::Slots;
+use super::state::StateCell;
 use super::target::TargetState;
 use super::udp::LastTime;
 use super::{Group, SharedStatus, Status, StatusOverride, StickId};
@@ -36,14 +37,14 @@ pub struct GroupCounters {
     pub lasting_order: StatusOverride,
     /// Whether `lasting_order` was set by a failed health check with `rise = "manual"`, not by an
     /// operator.
-    is_hold: AtomicBool,
+    is_hold: StateCell,
     /// The group's id in the stick table. `None` means that the stick id equals the configured
     /// group id.
     pub(crate) stick_id: Option<StickId>,
     /// The status that the cluster has agreed on for the group. Always Up on a standalone node.
     pub cluster_status: SharedStatus,
     /// Whether the group fails its health checks according to the stick table's Raft log.
-    fails_in_cluster: AtomicBool,
+    fails_in_cluster: StateCell,
     /// The weight that the cluster has agreed on for the group, or 0 if the configured weight
     /// applies.
     cluster_weight: AtomicU32,
@@ -52,11 +53,11 @@ pub struct GroupCounters {
     cluster_backup: AtomicBool,
     cluster_backup_rank: AtomicU8,
     /// When the group became Draining, in [`Millis`], or 0 if it is not Draining.
-    draining_since_ms: AtomicU64,
+    draining_since_ms: StateCell,
     /// When the group last became Up, in [`Millis`]. It is 0 if the group is not Up, or has been Up
     /// from the start.
     up_since_ms: AtomicU64,
-    disables: AtomicU32,
+    disables: StateCell,
     /// When the server last accepted a client's connection although health checks could not reach
     /// it, in [`Millis`]. It is 0 if that never happened.
     reached_at_ms: AtomicU64,
@@ -105,10 +106,10 @@ impl GroupCounters {
             outdated_sticks: AtomicU64::new(0),
             slots: Slots::default(),
             lasting_order: StatusOverride::default(),
-            is_hold: AtomicBool::new(false),
+            is_hold: StateCell::default(),
             stick_id: None,
             cluster_status: SharedStatus::up(),
-            fails_in_cluster: AtomicBool::new(false),
+            fails_in_cluster: StateCell::default(),
             cluster_weight: AtomicU32::new(0),
             cluster_backup: AtomicBool::new(false),
             cluster_backup_rank: AtomicU8::new(0),
@@ -117,9 +118,9 @@ impl GroupCounters {
             stick_watchers: Watchers::default(),
             connection_watchers: Watchers::default(),
             last_turns: LastTurns::default(),
-            draining_since_ms: AtomicU64::new(0),
+            draining_since_ms: StateCell::default(),
             up_since_ms: AtomicU64::new(0),
-            disables: AtomicU32::new(0),
+            disables: StateCell::default(),
             reached_at_ms: AtomicU64::new(0),
             udp_answer: CachePadded::default(),
             connections: (0..workers)
@@ -143,13 +144,11 @@ impl GroupCounters {
     }
 
     pub(super) fn fails_in_cluster(&self) -> bool {
-        self.fails_in_cluster.load(Ordering::Relaxed)
+        self.fails_in_cluster.get() != 0
     }
 
-    /// Records whether the group fails its checks according to the stick table's Raft log. Returns
-    /// whether the value has changed.
-    pub(crate) fn set_fails_in_cluster(&self, fails: bool) -> bool {
-        self.fails_in_cluster.swap(fails, Ordering::Relaxed) != fails
+    pub(crate) fn set_fails_in_cluster(&self, fails: bool) {
+        self.fails_in_cluster.set(fails.into());
     }
 
     pub(super) fn cluster_backup_rank(&self) -> BackupRank {
@@ -166,11 +165,11 @@ impl GroupCounters {
     /// Returns whether the group has a hold: a failed check with `rise = "manual"` keeps it out
     /// until `tcpffee enable`.
     pub(crate) fn has_hold(&self) -> bool {
-        self.is_hold.load(Ordering::Relaxed) && self.lasting_order.get().is_some()
+        self.is_hold.get() != 0 && self.lasting_order.get().is_some()
     }
 
     pub(crate) fn set_lasting_order(&self, status: Option<Status>, is_hold: bool) {
-        self.is_hold.store(is_hold, Ordering::Relaxed);
+        self.is_hold.set(is_hold.into());
         self.lasting_order.set(status);
     }
 
@@ -206,7 +205,7 @@ impl GroupCounters {
 
     /// Returns when the group became Draining, or `None` if it is not Draining.
     pub fn draining_since(&self) -> Option<Millis> {
-        let since = self.draining_since_ms.load(Ordering::Relaxed);
+        let since = self.draining_since_ms.get();
         (since != 0).then_some(Millis(since))
     }
 
@@ -229,18 +228,18 @@ impl GroupCounters {
     /// process at an upgrade.
     pub(super) fn set_times(&self, draining_since: Option<Millis>, up_since: Option<Millis>) {
         self.draining_since_ms
-            .store(draining_since.unwrap_or_default().0, Ordering::Relaxed);
+            .set(draining_since.unwrap_or_default().0);
         let up_since = up_since.unwrap_or_default().0;
         note_change(self.up_since_ms.swap(up_since, Ordering::Relaxed), up_since);
     }
 
     /// Returns how often the group has become Disabled, however briefly.
     pub(crate) fn disables(&self) -> u32 {
-        self.disables.load(Ordering::Relaxed)
+        self.disables.get() as u32
     }
 
     pub(crate) fn note_disabled(&self) {
-        self.disables.fetch_add(1, Ordering::Relaxed);
+        self.disables.set(self.disables.get() + 1);
     }
 
     pub(super) fn reached_at(&self) -> Millis {
@@ -260,9 +259,9 @@ impl GroupCounters {
             self.up_since_ms.store(0, Ordering::Relaxed);
         }
         if status != Status::Draining {
-            self.draining_since_ms.store(0, Ordering::Relaxed);
+            self.draining_since_ms.set(0);
         } else if self.draining_since().is_none() {
-            self.draining_since_ms.store(now.0, Ordering::Relaxed);
+            self.draining_since_ms.set(now.0);
         }
     }
 
@@ -344,7 +343,7 @@ impl GroupRegistry {
             .filter(|(id, _)| gone(**id))
             .map(|(_, counters)| counters)
         {
-            counters.draining_since_ms.store(0, Ordering::Relaxed);
+            counters.draining_since_ms.set(0);
         }
     }
 

@@ -106,53 +106,14 @@ impl Group {
     /// Returns the status in force: the most severe of [`Group::intended_status`], the health
     /// checks' status, and the status that the cluster has agreed on.
     pub fn status(&self) -> Status {
-        self.intended_status()
-            .max(self.health.status())
-            .max(self.counters.cluster_status.status())
-    }
-
-    /// Returns whether health checks have made the group Draining or Disabled.
-    pub(crate) fn fails_checks(&self) -> bool {
-        self.health.status() != Status::Up
-    }
-
-    /// Returns whether the group fails its checks, according to this node or according to the stick
-    /// table's Raft log. Sessions must then watch for a dead server.
-    ///
-    /// The log is consulted because this node may not be receiving the health-check votes. Its
-    /// sessions would then keep their clients at a dead server, on all nodes.
-    pub(crate) fn may_be_dead(&self) -> bool {
-        self.fails_checks() || self.counters.fails_in_cluster()
-    }
-
-    /// Returns whether failing health checks are the only reason why the group gets no new clients,
-    /// as seen by this node.
-    pub(crate) fn is_out_by_checks(&self) -> bool {
-        Status::is_out_by_checks(self.health.status(), [self.status_without_hold()])
-    }
-
-    /// Returns whether the group is kept out by a hold: a failed check with `rise = "manual"` has
-    /// set its status, and no operator has overridden that status.
-    pub(crate) fn is_held(&self) -> bool {
-        self.counters.has_hold() && self.status_override.get() == self.counters.lasting_order.get()
-    }
-
-    /// Returns the status from the configuration and from an operator's drain, disable or enable
-    /// order. A status set by a failed check with `rise = "manual"` (a hold) is ignored, because it
-    /// must not keep clients at a dead server.
-    pub(crate) fn status_without_hold(&self) -> Status {
-        if self.is_held() {
-            self.configured
-        } else {
-            self.intended_status()
-        }
+        self.state().status
     }
 
     /// Returns the time since which neither health checks nor a client's connect have reached the
     /// server's host. Returns `None` if the host responds, or if the group passes its checks.
     pub(crate) fn unreachable_since(&self) -> Option<Millis> {
         let since = self.health.unreachable_since();
-        let since = since.filter(|_| self.may_be_dead())?;
+        let since = since.filter(|_| self.state().may_be_dead)?;
         Some(since.max(self.counters.reached_at()))
     }
 
@@ -160,11 +121,7 @@ impl Group {
     /// operator's `tcpffee drain`). As an exception, `tcpffee enable` overrides the configuration.
     /// The current state of the health checks is ignored.
     pub fn intended_status(&self) -> Status {
-        match self.status_override.get() {
-            Some(Status::Up) => Status::Up,
-            Some(ordered) => self.configured.max(ordered),
-            None => self.configured,
-        }
+        self.state().intended
     }
 
     /// Returns the group's weight for new clients: the weight that the cluster has agreed on, or
@@ -231,7 +188,7 @@ impl Group {
                 Status::Draining | Status::Up => "drain = true",
             });
         }
-        if ordered == Some(status) && self.is_held() {
+        if ordered == Some(status) && self.state().is_held {
             reasons.push(HOLD_REASON);
         } else if ordered == Some(status) {
             let is_lasting = self.counters.lasting_order.get() == ordered;

@@ -22,6 +22,7 @@ mod ranking; // finds the least loaded among many groups
 pub mod saved_groups; // recognises renumbered groups; saves `drain --keep` and `disable --keep`
 mod service_load; // counts the connections of a whole service
 mod slots; // enforces a group's `max_connections`, with a queue
+pub(crate) mod state; // derives a group's state, and starts a review of sessions when it changes
 mod status; // Up, Draining or Disabled, as set by health checks and operators
 mod stick_id; // the id that identifies a group in the stick table
 mod target; // one server address that a group's connections go to

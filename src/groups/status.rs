@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex};
 use arc_swap::ArcSwapOption;
 
 use super::changes::note_change;
+use super::state::StateCell;
 use super::udp::FailedChecks;
 use super::{TargetState, Targets};
 use crate::config::TargetAddr;
@@ -30,23 +31,13 @@ pub enum Status {
 }
 
 impl Status {
-    /// Returns whether failing health checks are the only reason why a group gets no new clients.
-    /// `checked` is the status from the checks. `intended` yields one status per node: the status
-    /// that the node's configuration and operators give the group.
-    pub(crate) fn is_out_by_checks(
-        checked: Status,
-        intended: impl IntoIterator<Item = Status>,
-    ) -> bool {
-        checked != Status::Up && intended.into_iter().all(|it| it == Status::Up)
-    }
-
     /// Returns whether a group with this status still serves its known clients.
     pub fn is_usable(self) -> bool {
         self != Status::Disabled
     }
 
-    fn from_byte(byte: u8) -> Status {
-        match byte {
+    fn from_number(number: u64) -> Status {
+        match number {
             0 => Status::Up,
             1 => Status::Draining,
             _ => Status::Disabled,
@@ -106,7 +97,7 @@ impl FirstCheck {
 #[derive(Debug)]
 pub struct SharedStatus {
     /// A copy of the status in `with_reason`, which can be read without the lock.
-    status: AtomicU8,
+    status: StateCell,
     with_reason: Mutex<(Status, Arc<str>)>,
     first_check: AtomicU8,
     /// The time since which checks have had no response from the server's host, in [`Millis`]. It
@@ -120,7 +111,7 @@ impl SharedStatus {
     /// Creates a shared status with this initial status and reason.
     pub fn new(status: Status, reason: &str) -> SharedStatus {
         SharedStatus {
-            status: AtomicU8::new(status as u8),
+            status: StateCell::new(status as u64),
             with_reason: Mutex::new((status, Arc::from(reason))),
             first_check: AtomicU8::new(FirstCheck::Passed as u8),
             unreachable_since_ms: AtomicU64::new(0),
@@ -136,7 +127,7 @@ impl SharedStatus {
 
     /// Returns the current status, without taking a lock.
     pub fn status(&self) -> Status {
-        Status::from_byte(self.status.load(Ordering::Acquire))
+        Status::from_number(self.status.get())
     }
 
     /// Returns the current status and its reason. The reason is empty for Up.
@@ -148,10 +139,7 @@ impl SharedStatus {
     pub fn set(&self, status: Status, reason: &str) {
         let mut with_reason = self.with_reason.locked();
         *with_reason = (status, Arc::from(reason));
-        note_change(
-            self.status.swap(status as u8, Ordering::Release),
-            status as u8,
-        );
+        self.status.set(status as u64);
     }
 
     /// Returns whether the server has passed its first check on this node. Other nodes' results are
@@ -205,25 +193,18 @@ impl SharedStatus {
 /// The status, if any, that `tcpffee drain`, `disable` or `enable`, or a failed check with
 /// `rise = "manual"`, has set for a group. Draining and Disabled apply unless the configured status
 /// is more severe. Up overrides the configured status.
-#[derive(Debug)]
-pub struct StatusOverride(AtomicU8);
-
-/// The value that a `StatusOverride` stores while it overrides nothing.
-const NO_OVERRIDE: u8 = u8::MAX;
+#[derive(Debug, Default)]
+pub struct StatusOverride(StateCell);
 
 impl StatusOverride {
     /// Returns the overriding status, or `None` if there is no override.
     pub fn get(&self) -> Option<Status> {
-        match self.0.load(Ordering::Acquire) {
-            NO_OVERRIDE => None,
-            status => Some(Status::from_byte(status)),
-        }
+        self.0.get().checked_sub(1).map(Status::from_number)
     }
 
     /// Sets the overriding status. `None` removes the override.
     pub fn set(&self, status: Option<Status>) {
-        let byte = status.map_or(NO_OVERRIDE, |status| status as u8);
-        note_change(self.0.swap(byte, Ordering::Release), byte);
+        self.0.set(status.map_or(0, |status| status as u64 + 1));
     }
 }
 
@@ -232,12 +213,6 @@ impl From<Option<Status>> for StatusOverride {
         let new = StatusOverride::default();
         new.set(status);
         new
-    }
-}
-
-impl Default for StatusOverride {
-    fn default() -> StatusOverride {
-        StatusOverride(AtomicU8::new(NO_OVERRIDE))
     }
 }
 

@@ -12,6 +12,7 @@ use log::Level;
 
 use crate::config::{Protocol, TargetAddr};
 use crate::groups::TargetState;
+use crate::groups::state::batch;
 use crate::logging::RateLimit;
 use crate::net::address::Endpoint;
 use crate::net::resolve::Resolver;
@@ -342,14 +343,16 @@ impl Scheduler {
         // Hold the write lock until the change is reported, so that a reload cannot report its
         // later changes first.
         let writer = self.checks.write();
-        let change = writer.checks().note(key, outcome, took, self.clock.now());
-        if let Some(change) = change {
-            self.is_unsaved = true;
-            if let Some(votes) = &self.votes {
-                votes.wake();
+        batch(|| {
+            let change = writer.checks().note(key, outcome, took, self.clock.now());
+            if let Some(change) = change {
+                self.is_unsaved = true;
+                if let Some(votes) = &self.votes {
+                    votes.wake();
+                }
+                change.report(&self.on_change);
             }
-            change.report(&self.on_change);
-        }
+        });
 
         drop(writer);
         match outcome {

@@ -1,4 +1,4 @@
-//! Logs each change of a group's status once, and applies the change to open connections.
+//! Logs each change of a group's status once, and starts the timers that depend on the status.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex};
 use log::Level;
 
 use crate::config::GroupId;
+use crate::groups::state::{self, Reviewer};
 use crate::groups::{Group, Status, StickId};
 use crate::util::event_log::{EventKind, EventLog};
 use crate::util::locks::Lock;
@@ -32,6 +33,7 @@ const CONFIGURED_UP: &str = "neither the configuration nor a health check keeps 
 
 impl Statuses {
     pub(super) fn new(shared: Arc<Shared>, event_log: Arc<EventLog>) -> Statuses {
+        state::subscribe(Arc::<Shared>::downgrade(&shared));
         Statuses {
             shared,
             event_log,
@@ -39,9 +41,9 @@ impl Statuses {
         }
     }
 
-    /// Logs a change of the group's status, and applies it to open connections. Call this after a
-    /// health check, an operator or the cluster may have changed the status. If the status is
-    /// unchanged, `cause` is logged at `level`.
+    /// Logs a change of the group's status, and starts its `drain_timeout` or slow start. Call this
+    /// after a health check, an operator or the cluster may have changed the status. If the status
+    /// is unchanged, `cause` is logged at `level`.
     ///
     /// Never blocks. Must not be called while a new configuration is being published.
     pub fn report_change(&self, id: GroupId, cause: &str, level: Level) {
@@ -52,29 +54,15 @@ impl Statuses {
         if !self.update(&mut self.logged.locked(), group, Some(cause), false) {
             log::log!(target: TARGET, level, "{} stays {}: {cause}", group.title(), group.status());
         }
-        // Notify the workers even if the status is unchanged, because connections also depend on
-        // the result of the health checks. For example, a draining server can die.
-        self.enforce();
     }
 
     /// Makes every worker apply the groups' statuses to its open connections. Never blocks.
     pub fn enforce(&self) {
-        for worker in &self.shared.workers {
-            worker.enforce_statuses();
-        }
+        self.shared.start_review();
     }
 
-    /// Logs and applies the groups' statuses after the health checks have restored their states
-    /// from an earlier process. In an upgrade, those states may be newer than the statuses that
-    /// were handed over with the connections.
-    pub(crate) fn report_restored_checks(&self) {
-        self.report_all(&self.shared.generation.load());
-        self.enforce();
-    }
-
-    /// Logs the status changes that a new configuration causes. The caller is responsible for
-    /// notifying the workers.
-    pub(super) fn report_all(&self, generation: &Generation) {
+    /// Logs the status changes that a new configuration or restored health checks have caused.
+    pub(crate) fn report_all(&self, generation: &Generation) {
         let mut logged = self.logged.locked();
         let is_start = logged.is_empty();
         logged.retain(|&id, _| generation.groups.of_stick(id).is_some());
@@ -148,6 +136,14 @@ impl Statuses {
         log::log!(target: TARGET, level, "{text}");
         self.event_log
             .note(EventKind::Status, level == Level::Warn, text);
+    }
+}
+
+impl Reviewer for Shared {
+    fn start_review(&self) {
+        for worker in &self.workers {
+            worker.enforce_statuses();
+        }
     }
 }
 

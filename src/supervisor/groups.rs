@@ -16,6 +16,7 @@ use crate::cluster::{GroupLink, Orders, OwnOrder};
 use crate::config::{GroupId, ProcessSettings};
 use crate::groups::discovery::{Discovery, DiscoveryInputs, Listing, Server};
 use crate::groups::saved_groups::{GroupUpdate, Renumbering, SavedGroups, identities_of_name};
+use crate::groups::state::batch;
 use crate::groups::{Group, GroupRegistry, Groups, HOLD_REASON, Status};
 use crate::proxy::generation::Generation;
 use crate::stick_table::replicated::node::Sending;
@@ -47,7 +48,7 @@ pub(crate) trait Process {
         config: ProcessSettings,
         groups: &GroupUpdate,
     ) -> Result<(), String>;
-    /// Logs a possible change of a group's status, and applies it to open connections. See
+    /// Logs a possible change of a group's status. See
     /// [`Statuses::report_change`](crate::proxy::Statuses::report_change).
     fn report_change(&self, group: GroupId, cause: &str, level: Level);
     /// Returns the addresses to which the `discover` name `host` resolves, or `None` while DNS
@@ -170,7 +171,7 @@ impl GroupManager {
             let mut discovery = self.discovery.clone();
 
             self.update_discovery(&mut discovery, process, new);
-            let groups = self.publish(process, Cause::Reload, discovery.expand(new))?;
+            let groups = batch(|| self.publish(process, Cause::Reload, discovery.expand(new)))?;
             self.discovery = discovery;
             groups
         } else {
@@ -182,7 +183,7 @@ impl GroupManager {
         }
         let renumbering = self.save(groups, orders.as_deref_mut());
         if new.is_none() {
-            orders::keep_lasting(process, &self.saved);
+            batch(|| orders::keep_lasting(process, &self.saved));
         }
         self.save_orders_of(&process.in_force(), orders.as_deref_mut());
         Ok(renumbering)
@@ -200,7 +201,7 @@ impl GroupManager {
             let mut orders = link.as_ref().map(|it| it.orders());
             self.save_orders_of(&before, orders.as_deref_mut());
             if let Ok(groups) =
-                self.publish(process, Cause::Discovery, discovery.expand(&before.config))
+                batch(|| self.publish(process, Cause::Discovery, discovery.expand(&before.config)))
             {
                 // End the removed groups' drain and disable orders, except those given with
                 // `--keep`. A new server at the same address must not inherit them.
@@ -317,11 +318,13 @@ impl GroupManager {
                 group.title()
             );
         }
-        group.counters.set_lasting_order(Some(status), true);
-        group
-            .status_override
-            .set(group.status_override.get().max(Some(status)));
-        process.report_change(id, HOLD_REASON, Level::Warn);
+        batch(|| {
+            group.counters.set_lasting_order(Some(status), true);
+            group
+                .status_override
+                .set(group.status_override.get().max(Some(status)));
+            process.report_change(id, HOLD_REASON, Level::Warn);
+        });
         self.send_order(&generation, group, orders.as_deref_mut(), false);
     }
 

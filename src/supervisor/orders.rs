@@ -14,6 +14,7 @@ use log::Level;
 use super::groups::Process;
 use crate::config::GroupId;
 use crate::groups::saved_groups::SavedGroups;
+use crate::groups::state::batch;
 use crate::groups::{Group, Groups, HOLD_REASON, Status, override_reason};
 use crate::proxy::Proxy;
 use crate::proxy::generation::Generation;
@@ -99,7 +100,6 @@ pub fn give(
             "warning: the order of `--keep` has ended, but a restart will bring it back: {error}"
         ));
     }
-    group.counters.set_lasting_order(lasting, is_hold);
     // Store an override for `enable` only if the configuration drains or disables the group.
     // Otherwise just clear the override.
     let ordered = match status {
@@ -108,11 +108,14 @@ pub fn give(
     };
     let status_before = group.status();
     let is_new = group.status_override.get() != ordered;
-    if is_new {
-        group.status_override.set(ordered);
-        let reason = override_reason(status, lasting == Some(status));
-        process.report_change(group.id, reason, Level::Info);
-    }
+    batch(|| {
+        group.counters.set_lasting_order(lasting, is_hold);
+        if is_new {
+            group.status_override.set(ordered);
+            let reason = override_reason(status, lasting == Some(status));
+            process.report_change(group.id, reason, Level::Info);
+        }
+    });
     Ok(Given {
         status,
         lasting,
@@ -257,7 +260,7 @@ pub fn keep_lasting(process: &dyn Process, saved_groups: &SavedGroups) {
         }
         group.status_override.set(lasting);
         let reason = match (lasting, ordered) {
-            (Some(_), _) if group.is_held() => HOLD_REASON.to_owned(),
+            (Some(_), _) if group.state().is_held => HOLD_REASON.to_owned(),
             (Some(lasting), _) => override_reason(lasting, true).to_owned(),
             (None, Some(ordered)) => {
                 format!("no longer {}: a reload", override_reason(ordered, false))
@@ -302,7 +305,9 @@ pub fn describe_after_reload(
             command(previous.status),
         );
         match saved_groups.order(group.id) {
-            Some(lasting) if group.is_held() => format!("{title} is {lasting}: {HOLD_REASON}"),
+            Some(lasting) if group.state().is_held => {
+                format!("{title} is {lasting}: {HOLD_REASON}")
+            }
             Some(lasting) if lasting == previous.status => {
                 format!("{title} stays {lasting}, as ordered by `tcpffee {command} --keep`")
             }

@@ -239,7 +239,7 @@ impl<'a> Starting<'a> {
         proxy.resume();
 
         let statuses = proxy.statuses();
-        statuses.report_restored_checks();
+        statuses.report_all(&proxy.in_force());
         let health = self.checks.start(health::Dependencies {
             names: Arc::clone(&names),
             clock,

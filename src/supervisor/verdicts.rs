@@ -138,11 +138,11 @@ impl Supervisor {
     /// found its server dead.
     fn needs_failover_from(&self, group: &Group) -> bool {
         let is_out = if group.status().is_usable() {
-            group.is_out_by_checks() && self.health.finds_dead(group.id)
+            group.state().is_out_by_checks() && self.health.finds_dead(group.id)
         } else {
-            group.fails_checks() || group.is_held()
+            group.state().fails_checks || group.state().is_held
         };
-        is_out && (group.is_held() || self.health.is_certain(group.id))
+        is_out && (group.state().is_held || self.health.is_certain(group.id))
     }
 
     fn is_for_everybody(&self, service: &ServiceSettings) -> bool {

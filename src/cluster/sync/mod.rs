@@ -25,6 +25,7 @@ use super::link::GroupLink;
 use super::orders::OwnOrder;
 use super::stick_ids::OwnLabels;
 use crate::config::GroupId;
+use crate::groups::state::request_review;
 use crate::groups::{Group, GroupRegistry, HOLD_REASON, Status, StickId, override_reason};
 use crate::proxy::generation::Generation;
 use crate::stick_table::replicated::LogView;
@@ -51,15 +52,9 @@ const ALONE_REASON: &str = "this node decides alone";
 /// reason.
 pub(crate) type FailingGroups = Vec<(StickId, Status, String)>;
 
-/// The changes from one [`Synchronizer::step`] that must be passed on to the proxy.
-#[derive(Debug, Default)]
-pub(crate) struct Changes {
-    /// The groups whose status may have changed. Each comes with the cause, and with the log level
-    /// to use if the status turns out to be unchanged.
-    pub groups: Vec<(GroupId, String, Level)>,
-    /// Whether the workers must check their open connections against the groups' statuses again.
-    pub needs_review: bool,
-}
+/// The groups whose status may have changed in one [`Synchronizer::step`]. Each comes with the
+/// cause, and with the log level to use if the status turns out to be unchanged.
+pub(crate) type Changes = Vec<(GroupId, String, Level)>;
 
 /// The information that [`Synchronizer::lead`] needs. It is supplied only while this node is the
 /// leader and has applied all entries of earlier terms.
@@ -133,12 +128,14 @@ impl Synchronizer {
     }
 
     /// Applies the Raft log to this node's groups, and proposes the parts of this node's state that
-    /// the log lacks. Returns the changes that the proxy must act on.
+    /// the log lacks. Returns the changes that the proxy must log.
     pub fn step(&mut self, in_force: &dyn Fn() -> Arc<Generation>, now: Millis) -> Changes {
         let (log, generation) = (self.link.log(), in_force());
         let mut changes = Changes::default();
         self.set_statuses(&log, &generation, &mut changes);
-        changes.needs_review |= self.has_missed_changes(&log);
+        if self.has_missed_changes(&log) {
+            request_review();
+        }
         if generation.config.is_witness {
             let node = &self.link.node;
             let ops = statement::witness(&log, node.identity());
@@ -166,7 +163,7 @@ impl Synchronizer {
             .collect();
         for group in generation.groups.iter() {
             let fails = is_current && failing.contains(&group.stick_id);
-            changes.needs_review |= group.counters.set_fails_in_cluster(fails);
+            group.counters.set_fails_in_cluster(fails);
             let (status, reason) = if source == Source::Own {
                 group.counters.set_cluster_weight(0, false);
                 (Status::Up, "")
@@ -193,17 +190,15 @@ impl Synchronizer {
                 Source::Log | Source::LogJustCaughtUp
                     if differs || source == Source::LogJustCaughtUp =>
                 {
-                    // Check open connections even if the group's effective status stays the same
-                    // because its local status is worse. Whether a connection may continue depends
-                    // on the cluster's status.
-                    changes.needs_review = true;
-                    if reason.is_empty() { UP_REASON } else { reason }
+                    if reason.is_empty() {
+                        UP_REASON
+                    } else {
+                        reason
+                    }
                 }
                 _ => continue,
             };
-            changes
-                .groups
-                .push((group.id, cause.to_owned(), Level::Debug));
+            changes.push((group.id, cause.to_owned(), Level::Debug));
         }
     }
 
@@ -257,7 +252,7 @@ impl Synchronizer {
                 .collect();
             let steps = orders.decide(&groups, log, own.node, !self.is_upgrade);
             for (new, ordered) in steps.changes {
-                changes.groups.extend(set_order(&generation, new, ordered));
+                changes.extend(set_order(&generation, new, ordered));
             }
             self.orders.send(node, steps.ops);
             if steps.needs_saving {
@@ -341,7 +336,7 @@ impl Synchronizer {
 
 /// Applies a drain, disable or enable order from the Raft log to one of this node's groups.
 /// `ordered` is the status that the log prescribes, or `None` if the order has ended. Returns the
-/// entry for [`Changes::groups`], or `None` if the group does not exist.
+/// entry for [`Changes`], or `None` if the group does not exist.
 fn set_order(
     generation: &Generation,
     new: OwnOrder,
@@ -355,7 +350,7 @@ fn set_order(
     group.status_override.set(new.order.status.or(enabled));
     let reason = match ordered {
         None => "the order has ended on another node",
-        Some(_) if group.is_held() => HOLD_REASON,
+        Some(_) if group.state().is_held => HOLD_REASON,
         Some(status) => override_reason(status, new.order.lasting == Some(status)),
     };
     Some((group.id, reason.to_owned(), Level::Info))

@@ -18,6 +18,7 @@ use crate::cluster::differences::{differences, different_expirations, different_
 use crate::cluster::events::MemberChanges;
 use crate::cluster::form_command::lost_majority;
 use crate::cluster::peers::{NodeNames, PeerAddresses};
+use crate::groups::state::batch;
 use crate::health::votes::SharedVotes;
 use crate::proxy::{Statuses, View};
 use crate::stick_table::replicated::LogView;
@@ -129,7 +130,7 @@ impl SyncThread {
             self.watched.alive();
             let status = self.raft.status();
             self.sync.node().set_rejection(rejection(&status));
-            self.step(clock.now());
+            batch(|| self.step(clock.now()));
             votes = self.watch_votes(votes, &status, clock.now());
             self.lead(&status, votes, clock.now());
             self.record_differences(&mut compared);
@@ -162,12 +163,8 @@ impl SyncThread {
     }
 
     fn step(&mut self, now: Millis) {
-        let changes = self.sync.step(&|| self.view.in_force(), now);
-        for (group, cause, level) in changes.groups {
+        for (group, cause, level) in self.sync.step(&|| self.view.in_force(), now) {
             self.statuses.report_change(group, &cause, level);
-        }
-        if changes.needs_review {
-            self.statuses.enforce();
         }
     }
 

@@ -1,7 +1,7 @@
 //! Decides whether a connected session may keep relaying. There are three mechanisms:
 //!
-//! - **Review.** After each change of the configuration, a group's status or a health check result,
-//!   `decide::stay` evaluates every session.
+//! - **Review.** After each change of the configuration or of a group's state, `decide::stay`
+//!   evaluates every session.
 //! - **Permit.** This applies in a cluster with `no_quorum = "refuse"`, to groups with
 //!   `on_disabled = "reset"` and to sessions that `failback` may end. A session relays only while
 //!   no node can send its client to another group. While this node has no lease, the session is
@@ -137,7 +137,7 @@ impl<T: Transport> Session<T> {
         let needs_permit = (group.on_disabled == OnDisabled::Reset || may_fail_back)
             && cx.generation.config.no_quorum == NoQuorum::Refuse
             && cx.shared.sticks.cut_off_at().is_some();
-        let needs_probe = group.may_be_dead() && T::is_established(self);
+        let needs_probe = group.state().may_be_dead && T::is_established(self);
         if may_fail_back {
             cx.review_by(cx.now + FAILBACK_POLL);
         }
@@ -288,7 +288,8 @@ impl<T: Transport> Session<T> {
         // Continue the frequent keep-alive probes while some are unanswered, even if the group has
         // recovered. The normal keep-alive settings allow fewer unanswered probes, so the kernel
         // would drop the connection at once.
-        let goes_on = group.is_some_and(Group::may_be_dead) || probed.server.unanswered > 0;
+        let goes_on =
+            group.is_some_and(|it| it.state().may_be_dead) || probed.server.unanswered > 0;
         if !goes_on {
             T::set_probing(self, false);
         }

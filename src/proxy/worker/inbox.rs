@@ -144,8 +144,9 @@ impl WorkerHandle {
 
     /// Makes the worker apply the groups' statuses to its open connections. Never blocks.
     pub fn enforce_statuses(&self) {
-        self.statuses_changed.store(true, Ordering::SeqCst);
-        self.wake();
+        if !self.statuses_changed.swap(true, Ordering::SeqCst) {
+            self.wake();
+        }
     }
 
     /// Returns whether [`WorkerHandle::enforce_statuses`] was called since the previous call of

@@ -276,8 +276,8 @@ fn groups_not_up(generation: &Generation) -> Vec<String> {
 /// has failed a check with `rise = "manual"` and was not enabled since, or has a target whose last
 /// connect failed within `RECENT`.
 pub(super) fn is_failing(group: &Group, now: Millis) -> bool {
-    group.fails_checks()
-        || group.is_held()
+    group.state().fails_checks
+        || group.state().is_held
         || group
             .failed_targets()
             .any(|(.., it)| now.since(it.at) < RECENT)

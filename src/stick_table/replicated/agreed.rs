@@ -85,10 +85,7 @@ impl Agreed {
     /// `false` if a configuration file or an operator also keeps the group out, or if a member
     /// lacks the group. Members that were declared absent are ignored.
     pub fn is_out_by_checks(&self, group: StickId) -> bool {
-        let intended = self
-            .intended(group)
-            .map(|it| it.unwrap_or(Status::Disabled));
-        Status::is_out_by_checks(self.checked(group), intended)
+        self.checked(group) != Status::Up && self.intended(group).all(|it| it == Some(Status::Up))
     }
 
     /// Returns whether a configuration file, an operator or a health check has drained or disabled

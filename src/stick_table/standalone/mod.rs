@@ -344,7 +344,7 @@ impl Table {
             && request
                 .groups
                 .of_stick(failed.group)
-                .is_some_and(Group::is_out_by_checks);
+                .is_some_and(|it| it.state().is_out_by_checks());
         let Some(slot) = shard.current(failed.stick) else {
             return match is_dead {
                 true => self.join_moved_stick(&mut shard, request, tried, now),

@@ -236,12 +236,14 @@ impl Session<Udp> {
         }
         let (group, upstream) = (self.group_in_force(cx), self.upstream(&self.generation));
         let history = upstream.map(|it| &it.target.state.udp);
-        let failing = group.filter(|it| it.may_be_dead()).map(|group| Failing {
-            checks: group.health.failed_checks(),
-            group_answered: group.counters.udp_answer.get(),
-            port_expects_answers: self.port_expects_answers(cx, group),
-            ignores_all: history.and_then(|it| it.ignores_all_since()),
-        });
+        let failing = group
+            .filter(|it| it.state().may_be_dead)
+            .map(|group| Failing {
+                checks: group.health.failed_checks(),
+                group_answered: group.counters.udp_answer.get(),
+                port_expects_answers: self.port_expects_answers(cx, group),
+                ignores_all: history.and_then(|it| it.ignores_all_since()),
+            });
         if let Some(checks) = failing.and_then(|failing| failing.checks) {
             exchange.note_checks(checks.passed_at);
         }
@@ -336,7 +338,7 @@ impl Session<Udp> {
         let passed_over = [&self.tried[..], &[group.stick_id]].concat();
         self.transport.tag != Tag::SPREAD
             && self.may_ask(cx)
-            && (is_movable || group.status_without_hold() == Status::Up)
+            && (is_movable || !group.state().is_out_on_purpose)
             && !self
                 .candidates(&cx.generation.groups, &passed_over, cx.now)
                 .is_empty()

@@ -315,21 +315,21 @@ impl Forecaster<'_> {
             );
         }
         self.take_slot(forecast, group);
-        if group.is_out_by_checks() && stick.connections == 0 {
+        if group.state().is_out_by_checks() && stick.connections == 0 {
             forecast.note("if that server does not take the connection, the client moves");
             let mut next = Forecast::default();
             self.choose(&mut next, key, port, Some(group));
             next.outcome = next.outcome.min(Outcome::Doubtful);
             return forecast.append("then ", next);
         }
-        if self.connect(forecast, group, port) && !group.fails_checks() {
+        if self.connect(forecast, group, port) && !group.state().fails_checks {
             return;
         }
         forecast.add(
             Outcome::Doubtful,
-            if group.is_out_by_checks() {
+            if group.state().is_out_by_checks() {
                 "its open connections keep the client there"
-            } else if group.status_without_hold() != Status::Up {
+            } else if group.state().is_out_on_purpose {
                 "a drained group keeps its clients, even if its server is dead"
             } else if group.settings.has_deciding_check() {
                 "the client stays there until a health check takes the group out"

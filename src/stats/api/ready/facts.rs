@@ -118,7 +118,7 @@ fn of_cluster(
         GroupFacts {
             id: group.stick_id,
             status: group.status(),
-            fails_checks: group.fails_checks(),
+            fails_checks: group.state().fails_checks,
             is_backup: group.is_backup(),
             has_sticks: group.counters.sticks() > 0,
             unreachable: unresolved.or_else(|| health.failing_here(group.id)),
