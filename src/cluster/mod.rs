@@ -38,7 +38,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use tcpffee_raft::ids::NodeId;
+use tcpffee_raft::ids::{Index, NodeId};
 use tcpffee_raft::lease::LeaseReader;
 use tcpffee_raft::wire::hello::SharedSettings;
 
@@ -94,6 +94,8 @@ pub struct Cluster {
     link: Arc<GroupLink>,
     registry: Arc<GroupRegistry>,
     stick_table: RaftMember,
+    /// The last index of the stick table's Raft log when this process opened the log.
+    pub(crate) stored_index: Index,
     healthchecks: RaftMember,
     health_votes: SharedVotes,
     runtime: Arc<NodeRuntime>,
@@ -182,6 +184,7 @@ impl Cluster {
             sync: Synchronizer::new(
                 Arc::clone(&self.link),
                 Arc::clone(&self.registry),
+                self.health_votes.clone(),
                 is_upgrade,
             ),
             handle: Arc::clone(&self.sync),
@@ -189,7 +192,6 @@ impl Cluster {
             names: Arc::clone(&self.names),
             raft: self.stick_table.handle.clone(),
             checks_raft: self.healthchecks.handle.clone(),
-            health_votes: self.health_votes.clone(),
             view,
             statuses,
             health_statuses,

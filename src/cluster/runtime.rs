@@ -136,7 +136,7 @@ impl Runtime for Arc<NodeRuntime> {
     fn are_verdicts_outdated(&self) -> bool {
         self.raft
             .get()
-            .is_some_and(|(_, votes)| votes.are_outdated())
+            .is_some_and(|(_, votes)| votes.authority().are_votes_outdated)
     }
 
     fn phase_changed(&self) {

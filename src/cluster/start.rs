@@ -286,6 +286,7 @@ impl PreparedCluster {
             (table_machines(&node, &sync), preloaded),
             raft_group::seed(parts.standalone_entries, config),
         )?;
+        let stored_index = stick_table.status().last.index;
         if stick_table.status().cluster.is_some() {
             // This node already belongs to a cluster, so any stick table that it saved while it was
             // standalone is outdated.
@@ -311,6 +312,7 @@ impl PreparedCluster {
             own_table,
             registry: parts.registry,
             stick_table,
+            stored_index,
             healthchecks,
             health_votes,
             runtime,

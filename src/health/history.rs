@@ -35,7 +35,7 @@ pub enum CheckResult {
 
 /// One past run of a health check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub(super) struct PastCheck {
+pub(crate) struct PastCheck {
     pub result: CheckResult,
     /// How long the run took. It is zero if nothing was sent, as when the host name did not
     /// resolve.
@@ -46,7 +46,7 @@ pub(super) struct PastCheck {
 
 /// The counts and recent results of one health check at one target.
 #[derive(Clone, Debug, Default, serde::Serialize, serde::Deserialize)]
-pub(super) struct TargetHistory {
+pub(crate) struct TargetHistory {
     pub passed: u64,
     pub failed: u64,
     pub not_run: u64,

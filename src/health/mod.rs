@@ -13,6 +13,7 @@
 //! [`Prepared`] holds the checks before they start, [`Health`] runs them, and [`Reload`] replaces
 //! them with the checks of a new configuration.
 
+mod authority; // decides whose results count on this node
 mod check_id; // identifies a check across reloads, restarts and nodes
 mod checks; // the state of all checks, and the groups' statuses
 mod history; // past results, for statistics
@@ -39,19 +40,21 @@ use std::thread::JoinHandle;
 
 use crossbeam_channel::{Receiver, Sender};
 
-use crate::config::{GroupId, HealthCheck};
-use crate::groups::{Status, StickId, TargetState};
+use crate::config::GroupId;
+use crate::groups::{StickId, TargetState};
 use crate::net::resolve::Resolver;
 use crate::util::clock::Clock;
 use crate::util::state_file::{LockError, PathLock, lock_path};
 use crate::util::watched_loops::WatchedLoops;
 
-use checks::{Checks, ClusterIds, SaveMode, SharedChecks, Writer};
+use checks::Writer;
 use pool::MAX_THREADS;
 use save::Saver;
 use scheduler::{Change, Reloaded};
 use votes::{HealthVotes, VoteThread};
 
+pub(crate) use authority::TableFacts;
+pub(crate) use checks::{Checks, ClusterIds, Fall, SaveMode, SharedChecks};
 pub use checks::{HandedChecks, OnChange};
 pub use history::{CheckResult, Durations};
 pub use plan::Plan;
@@ -59,6 +62,11 @@ pub(crate) use probe::reap_orphans;
 pub use save::SaveError;
 pub use streak::CheckState;
 pub use view::{CheckView, HealthView, PastCheckView, TargetLimits, TargetView};
+#[cfg(test)]
+pub(crate) use {
+    probe::{Failure, Outcome},
+    save::SavedState,
+};
 
 /// The maximum number of targets that may be queued for an early check because a client's connect
 /// failed. Further targets are checked at their usual interval.
@@ -198,9 +206,6 @@ impl Prepared {
         let mut checks = self.checks;
         let names = Arc::clone(&dependencies.names);
         checks.follow_names(|host| addresses_of(&names, host));
-        if votes.is_some() {
-            checks.follow_votes();
-        }
         let checks = Arc::new(SharedChecks::new(checks));
         let votes = votes.map(|votes| votes.start(&checks, &dependencies));
         let votes = votes.transpose()?;
@@ -239,12 +244,8 @@ impl Health {
         let writer = self.checks.write();
         let mut next = writer.checks().for_plan(&plan);
         next.follow_names(|host| addresses_of(&self.names, host));
-        // Apply the latest health-check votes, because the cluster may already have agreed on the
-        // state of checks that are new on this node.
-        if let Some(votes) = &self.votes
-            && let Some(applied) = votes.shared.applied()
-        {
-            next.apply_votes(&applied);
+        if let Some(votes) = &self.votes {
+            votes.shared.apply_to(&mut next);
         }
         Reload {
             health: self,
@@ -274,32 +275,8 @@ impl Health {
         let _ = self.reloads.send(Change::Names);
     }
 
-    /// Calls `hold` for each group that a check with `rise = "manual"` has newly taken out. `hold`
-    /// receives the group and the check's `fall_action`, and must keep the group in that status
-    /// until `tcpffee enable`.
-    pub(crate) fn give_pending_holds(&self, mut hold: impl FnMut(GroupId, Status)) {
-        let falls = self.checks.read().falls();
-        for (group, status) in falls {
-            hold(group, status);
-            self.checks.write().checks().clear_pending_hold(group);
-        }
-    }
-
-    /// Returns whether this node may trust that the group's checks fail because of the server, and
-    /// not because of this node's own network.
-    pub(crate) fn is_certain(&self, group: GroupId) -> bool {
-        self.checks.read().is_certain(group)
-    }
-
-    /// Returns whether the last run of `check` has failed for the group, or any failing check keeps
-    /// the group out.
-    pub(crate) fn has_failed(&self, group: GroupId, check: &HealthCheck) -> bool {
-        self.checks.read().has_failed(group, check)
-    }
-
-    /// Returns whether a failing check has found that the group's server accepts no connections.
-    pub(crate) fn finds_dead(&self, group: GroupId) -> bool {
-        self.checks.read().finds_dead(group)
+    pub(crate) fn checks(&self) -> &Arc<SharedChecks> {
+        &self.checks
     }
 
     /// Stops the health checks and saves their states. Does not wait for checks that are still

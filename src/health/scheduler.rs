@@ -96,8 +96,6 @@ struct Scheduler {
     /// Targets to which a client has failed to connect, and that have a host name but no check.
     /// Each comes with the time after which a new failure may be reported.
     unchecked_names: VecDeque<(Instant, Arc<TargetState>)>,
-    /// Whether the state of any check has changed since the last save.
-    is_unsaved: bool,
 }
 
 /// Starts the scheduler thread. The thread stops when the returned sender is dropped.
@@ -132,7 +130,6 @@ pub(super) fn start(
         timetable: Timetable::default(),
         reported: Vec::new(),
         unchecked_names: VecDeque::new(),
-        is_unsaved: false,
     };
     let thread = crate::util::threads::spawn("health", move || scheduler.run())?;
     Ok((sender, thread))
@@ -346,7 +343,6 @@ impl Scheduler {
         batch(|| {
             let change = writer.checks().note(key, outcome, took, self.clock.now());
             if let Some(change) = change {
-                self.is_unsaved = true;
                 if let Some(votes) = &self.votes {
                     votes.wake();
                 }
@@ -439,11 +435,10 @@ impl Scheduler {
     /// Saves the states if any have changed. Waits until no more results are queued, so that a
     /// burst of results causes only one save.
     fn save(&mut self) {
-        if self.is_unsaved && self.results.is_empty() {
-            self.is_unsaved = false;
-            // Hold the lock while submitting the states, so that a concurrent reload's newer states
-            // are saved after these.
-            let checks = self.checks.read();
+        // Hold the lock while submitting the states, so that a concurrent reload's newer states
+        // are saved after these.
+        let mut checks = self.checks.read();
+        if self.results.is_empty() && std::mem::take(&mut checks.is_unsaved) {
             self.saver.save(checks.saved(SaveMode::Running));
         }
     }

@@ -113,14 +113,6 @@ impl HealthView {
         self.checks.read().statuses()
     }
 
-    /// Returns the same list of Draining and Disabled groups as [`HealthView::groups_not_up`], for
-    /// all nodes to adopt. Returns `None` if this node may be cut off from the network, because its
-    /// results then cannot be trusted.
-    pub(crate) fn verdicts_for_cluster(&self) -> Option<Vec<(StickId, Status, String)>> {
-        let checks = self.checks.read();
-        (!checks.may_be_cut_off()).then(|| checks.statuses())
-    }
-
     /// Returns a message for each check whose state on this node has differed from the cluster's
     /// agreed state for longer than `(fall + rise) × interval`. A check is left out if its
     /// `fall_action` is `"Up"`, or if no other live node reports the agreed state. The list is

@@ -6,12 +6,13 @@ use std::sync::Arc;
 
 use super::files::Server;
 use super::history::Visit;
+use super::servers::Probe;
 use super::world::{EXPIRATION_MS, STEP_MS, World};
 use crate::groups::{Groups, StickId};
 use crate::net::address::Port;
 use crate::stick_table::route::{Assignment, Route, StickTable};
-use crate::stick_table::tests::fixtures::{OTHER_PORT, PORT, key};
-use crate::stick_table::{Client, Permit, RouteRequest, Standing, Ticket};
+use crate::stick_table::tests::fixtures::{self, OTHER_PORT, PORT};
+use crate::stick_table::{Client, KeyRef, Permit, RouteRequest, Standing, Ticket};
 use crate::util::clock::Millis;
 
 /// How many times a connection may look up its group again because its stick changed during the
@@ -26,6 +27,16 @@ const NOTE_EVERY_MS: u64 = 250;
 /// The first key for short-lived new clients. The regular clients, which connect throughout a run,
 /// have lower keys.
 pub const FIRST_NEW_KEY: u32 = 10_000;
+/// The number that stands for the one key of a service with `key = "everybody"`.
+const EVERYBODY: u32 = FIRST_NEW_KEY - 1;
+
+pub fn key(number: u32) -> KeyRef<'static> {
+    if number == EVERYBODY {
+        KeyRef::without_address(None)
+    } else {
+        fixtures::key(number)
+    }
+}
 
 /// A simulated client connection that is not yet established to a server.
 #[derive(Clone)]
@@ -70,6 +81,7 @@ pub enum Connection {
         visit: usize,
         key: u32,
         permit: Permit,
+        probe: Option<Probe>,
     },
 }
 
@@ -185,7 +197,7 @@ impl World {
 
     /// Returns the time on the proxy's clock of a node. That clock leaves out the pauses of the
     /// process.
-    fn clock(&self, host: usize) -> Millis {
+    pub(super) fn clock(&self, host: usize) -> Millis {
         Millis(self.now - self.hosts[host].paused_ms)
     }
 
@@ -237,7 +249,11 @@ impl World {
         let token = self.next_token;
         self.next_token += 1;
         let attempt = Attempt {
-            key,
+            key: if self.odds.is_for_everybody {
+                EVERYBODY
+            } else {
+                key
+            },
             server: Server(0),
             tried: Vec::new(),
             reroutes: 0,
@@ -257,6 +273,9 @@ impl World {
                 std::mem::take(&mut *self.hosts[number].runtime.completed.lock().unwrap());
             for (ticket, route) in completed {
                 self.completed(number, ticket, route);
+            }
+            if self.now.is_multiple_of(100) {
+                self.probe_servers(number);
             }
             let connections = self.hosts[number].connections.iter();
             let due = connections.filter(|(_, connection)| self.now >= connection.until());
@@ -390,7 +409,8 @@ impl World {
             self.hosts[number].node.abandoned(answer.stick, now);
             return self.refused(number, token);
         };
-        let fails = self.rng.percent(self.odds.connect_fails_percent) || self.is_dead(server);
+        let fails = self.rng.percent(self.odds.connect_fails_percent)
+            || self.outages[usize::from(server.0)].affects(number, self.now);
         let attempt = Attempt { server, ..attempt };
         let connecting = Connection::Connecting {
             attempt,
@@ -410,6 +430,11 @@ impl World {
         let was_queued = host.queued.remove(&token);
         match connection {
             Connection::Waiting { .. } => self.refused(number, token),
+            Connection::Open {
+                answer,
+                probe: Some(probe),
+                ..
+            } if probe.is_silent => host.node.abandoned(answer.stick, now),
             Connection::Open { answer, visit, .. } => {
                 host.node.closed(answer.stick, now);
                 // If the node is cut off, record that moment as the end, because the cluster has
@@ -542,6 +567,11 @@ impl World {
             return;
         }
         self.history.visits_alone += usize::from(host.node.phase().is_alone());
+        host.with_group(attempt.server, |it| {
+            // Mark the group as used. The number of its open connections is not modelled.
+            it.counters.add_connections(0, 1);
+            it.counters.add_connections(0, -1);
+        });
         self.check_use(number, attempt.server);
         let visit = self.history.began(Visit {
             key: attempt.key,
@@ -565,6 +595,7 @@ impl World {
             visit,
             key: attempt.key,
             permit: Permit::default(),
+            probe: None,
         };
         self.hosts[number].connections.insert(token, open);
     }

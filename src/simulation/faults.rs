@@ -4,8 +4,8 @@
 use super::clients::Connection;
 use super::files::Server;
 use super::host::Host;
+use super::servers::Outage;
 use super::world::{LEASE_LIMIT_MS, World};
-use crate::stick_table::tests::fixtures::key;
 use crate::util::clock::LONGEST_STEP;
 
 /// How much of a process pause still advances the process's clock. The clock leaves out the rest of
@@ -37,21 +37,53 @@ impl World {
                 self.history.ended(*visit, self.now);
             }
         }
-        old.save_own_table();
+        if !old.machine.disk.is_slow(self.now) {
+            old.save_own_table();
+        }
         let (mut machine, applied) = (old.machine.clone(), old.applied);
+        machine.stored_index = applied;
         if self.follows_files && !machine.disk.is_full() && self.rng.percent(50) {
             machine.file = self.operator.file;
         }
         // Start a process with a new boot id, so that replies to the old process are dropped. The
         // old process's proposals may still be applied.
         self.next_boot += 1;
-        self.hosts[number] =
-            Host::start(machine, self.next_boot, until, self.operator.listed.clone());
+        self.hosts[number] = Host::start(
+            machine,
+            self.next_boot,
+            until,
+            self.operator.listed.clone(),
+            old.is_handing_over.then_some(old),
+        );
         self.apply_log(number, applied);
         if self.leader == Some(number) {
             self.leader = None;
             self.no_leader_until = self.now + self.rng.between(300, 1_200);
         }
+    }
+
+    /// Upgrades a node. The old process keeps serving and checking while `meanwhile` runs, but its
+    /// supervisor is busy.
+    pub fn upgrade(&mut self, host: usize, meanwhile: impl FnOnce(&mut World)) {
+        self.history
+            .note(self.now, format!("node {host} begins an upgrade"));
+        self.hosts[host].is_handing_over = true;
+        meanwhile(self);
+        self.switch_off(host, 50);
+    }
+
+    /// Makes each sync of a node's disk take `sync_ms`, for the next `lasts_ms`. If both are equal, the
+    /// disk hangs.
+    pub fn slow_disk(&mut self, host: usize, sync_ms: u64, lasts_ms: u64) {
+        self.history.note(
+            self.now,
+            format!("node {host} syncs in {sync_ms} ms for {lasts_ms} ms"),
+        );
+        self.hosts[host].save_own_table();
+        self.hosts[host]
+            .machine
+            .disk
+            .set_slow(self.now..self.now + lasts_ms, sync_ms);
     }
 
     /// Fills or frees a node's disk. While the disk is full, the node saves nothing and is
@@ -76,32 +108,23 @@ impl World {
         }
     }
 
-    /// Makes a server refuse new connections from now on: the server to which the client with the
-    /// key `number` sticks.
-    pub fn lose_server_of(&mut self, number: u32) {
-        let seen = self.hosts[0]
-            .replica
-            .stick(key(number))
-            .expect("it is known");
-        let server = self.hosts[0]
-            .server_of(seen.group)
-            .expect("it is configured");
-        self.dead_until[usize::from(server.0)] = u64::MAX;
-    }
-
-    /// Returns whether `server` currently refuses new connections.
-    pub(super) fn is_dead(&self, server: Server) -> bool {
-        self.now < self.dead_until[usize::from(server.0)]
-    }
-
     pub(super) fn faults(&mut self) {
         for host in 0..self.hosts.len() {
             self.wake(host);
             self.node_faults(host);
         }
         if self.rng.chance_ppm(self.odds.dies) {
-            let server = self.rng.pick(&Server::IN_FILES);
-            self.dead_until[usize::from(server.0)] = self.now + self.rng.between(500, 10_000);
+            let (server, until) = (
+                *self.rng.pick(&Server::IN_FILES),
+                self.now + self.rng.between(500, 10_000),
+            );
+            self.set_outage(
+                server,
+                Outage {
+                    until,
+                    ..Outage::default()
+                },
+            );
         }
         self.elect();
     }
@@ -141,6 +164,14 @@ impl World {
         if self.rng.chance_ppm(self.odds.slow) {
             self.hosts[host].slow_until = self.now + self.rng.between(50, 2_500);
         }
+        if self.rng.chance_ppm(self.odds.slow_disk)
+            && !self.hosts[host].machine.disk.is_slow(self.now)
+        {
+            let lasts = self.rng.between(500, 8_000);
+            let sync_ms = *self.rng.pick(&[50, 500, 1_500, lasts]);
+            self.slow_disk(host, sync_ms, lasts);
+            self.history.lost(host, self.now, self.now + lasts);
+        }
         if self.is_connected(host) {
             self.hosts[host].machine.cut_since = None;
         }
@@ -166,7 +197,23 @@ impl World {
         let connected = (0..self.hosts.len()).filter(|&host| self.is_connected(host));
         let connected: Vec<usize> = connected.collect();
         if has_majority {
-            self.leader = Some(*self.rng.pick(&connected));
+            self.elect_among(&connected);
+        }
+    }
+
+    /// Hands the leadership of the stick table to another node that serves clients, if there is one.
+    pub(super) fn resign(&mut self, leader: usize) {
+        let can_lead = |&it: &usize| {
+            it != leader && self.is_connected(it) && !self.hosts[it].machine.is_witness
+        };
+        self.elect_among(&Vec::from_iter((0..self.hosts.len()).filter(can_lead)));
+    }
+
+    fn elect_among(&mut self, candidates: &[usize]) {
+        if !candidates.is_empty() {
+            let leader = *self.rng.pick(candidates);
+            self.history.note(self.now, format!("node {leader} leads"));
+            self.leader = Some(leader);
             self.leads_since = self.now;
             for host in &mut self.hosts {
                 host.machine.heard_at = self.now;

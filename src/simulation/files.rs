@@ -4,12 +4,12 @@ use std::cell::RefCell;
 use std::collections::HashMap;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::odds::Odds;
-use super::world::EXPIRATION_MS;
 use crate::config::{NoQuorum, ProcessSettings, valid};
 use crate::groups::{Group, Status};
 use crate::util::state_file::Disk;
@@ -101,8 +101,7 @@ impl File {
         let mut text = format!(
             "bind_addr = '198.51.100.1'\nports = 5280\nudp_ports = 5280\nexpiration = {}\n\
              no_quorum = '{no_quorum}'\nno_quorum_after = {}\npeers = [{{ host = '127.0.0.1' }}]\n",
-            EXPIRATION_MS / 1_000,
-            odds.no_quorum_after
+            odds.expiration, odds.no_quorum_after
         );
         text += &match odds.room {
             0 => "stick_table_full = 'refuse'\n".to_owned(),
@@ -111,6 +110,17 @@ impl File {
         if odds.discover > 0 {
             text += "discover = 'pool.test'\n";
         }
+        if odds.is_for_everybody {
+            text += "key = 'everybody'\n";
+        }
+        let rise = if odds.holds { "'manual'" } else { "2" };
+        let action = if odds.disables {
+            "Disabled"
+        } else {
+            "Draining"
+        };
+        text +=
+            &format!("healthchecks = [{{ fall = 2, rise = {rise}, fall_action = '{action}' }}]\n");
         for (number, group) in self.0.iter().filter(|it| !it.is_removed).enumerate() {
             let (name, ip) = (group.name(), group.server.ip());
             let [drain, disabled] =
@@ -118,6 +128,9 @@ impl File {
             text += &format!(
                 "[groups.{number}]\nname = '{name}'\nportmap = '{ip}'\ndrain = {drain}\ndisabled = {disabled}\n"
             );
+            if odds.has_backups && group.server != Server(0) {
+                text += "backup = true\n";
+            }
         }
         text
     }
@@ -129,9 +142,32 @@ impl File {
 pub struct MemoryDisk {
     files: Mutex<HashMap<PathBuf, Vec<u8>>>,
     is_full: AtomicBool,
+    /// The last period in which the disk was slow, and the ms that each sync took in that period.
+    slow: Mutex<(Range<u64>, u64)>,
+    has_written: AtomicBool,
 }
 
 impl MemoryDisk {
+    /// Makes each sync that begins in `period` take `sync_ms`, but at most until the period ends.
+    pub fn set_slow(&self, period: Range<u64>, sync_ms: u64) {
+        *self.slow.lock().unwrap() = (period, sync_ms);
+    }
+
+    /// Returns whether a sync that began at the time `began` has ended by the time `now`.
+    pub fn has_synced(&self, began: u64, now: u64) -> bool {
+        let (period, sync_ms) = &*self.slow.lock().unwrap();
+        !period.contains(&began) || now >= period.end.min(began + sync_ms)
+    }
+
+    pub fn is_slow(&self, now: u64) -> bool {
+        !self.has_synced(now, now)
+    }
+
+    /// Returns whether a file was written since the last call.
+    pub fn take_written(&self) -> bool {
+        self.has_written.swap(false, Ordering::Relaxed)
+    }
+
     pub fn is_full(&self) -> bool {
         self.is_full.load(Ordering::Relaxed)
     }
@@ -148,6 +184,7 @@ impl Disk for MemoryDisk {
     }
 
     fn write(&self, path: &Path, bytes: Option<&[u8]>) -> io::Result<()> {
+        self.has_written.store(true, Ordering::Relaxed);
         let mut files = self.files.lock().unwrap();
         match bytes {
             Some(_) if self.is_full() => return Err(io::ErrorKind::StorageFull.into()),

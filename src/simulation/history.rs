@@ -86,7 +86,12 @@ impl History {
     /// Records a violation that does not concern a single client. Only the first such violation is
     /// kept.
     pub fn fail(&mut self, at: u64, text: String) {
-        let (key, text) = (u32::MAX, format!("at {at}: {text}"));
+        self.fail_client(u32::MAX, at, text);
+    }
+
+    /// Records a violation like [`History::fail`], but for the client `key`.
+    pub fn fail_client(&mut self, key: u32, at: u64, text: String) {
+        let text = format!("at {at}: {text}");
         self.failure.get_or_insert(Violation { key, at, text });
     }
 
@@ -97,7 +102,7 @@ impl History {
 
     pub fn ended(&mut self, visit: usize, at: u64) {
         let visit = &mut self.visits[visit];
-        visit.ended = Some(at.max(visit.began));
+        visit.ended.get_or_insert(at.max(visit.began));
     }
 
     /// Records that, at the time `at`, some node has `server` disabled or not configured.

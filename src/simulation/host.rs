@@ -1,159 +1,45 @@
 //! One machine of a simulated cluster, and the tcpffee process that runs on it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::net::IpAddr;
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
 
-use bytes::Bytes;
-use log::Level;
-use tcpffee_raft::ids::{Index, NodeId, NodeTime};
+use tcpffee_raft::ids::{Index, NodeId};
 use tcpffee_raft::lease::LeaseWriter;
 use tcpffee_raft::machine::StateMachine;
-use tcpffee_raft::proposals::ReplyCallback;
+use tcpffee_raft::message::LeaseGrant;
 
 use super::clients::Connection;
 use super::files::{File, MemoryDisk, Server};
 use super::odds::Odds;
+use super::process::{TestProxy, TestRuntime};
+use super::votes::{Blocked, VoteMember};
 use super::world::HIT_LEASE_MS;
 use crate::cluster::own_table::AbsenceFile;
 use crate::cluster::sync::{Leadership, Synchronizer};
 use crate::cluster::{GroupLink, policy};
-use crate::config::{GroupId, ProcessSettings};
-use crate::groups::saved_groups::{GroupUpdate, SavedGroups};
-use crate::groups::{Group, GroupRegistry, Groups, SharedStatus, Status, StickId};
+use crate::config::{KeyType, ProcessSettings};
+use crate::groups::saved_groups::SavedGroups;
+use crate::groups::state::without_review;
+use crate::groups::{Group, Status, StickId};
+use crate::health::votes::SharedVotes;
+use crate::health::{Outcome, SaveMode, SavedState};
 use crate::proxy::generation::Generation;
 use crate::stick_table::replicated::node::runtime::Runtime;
 use crate::stick_table::replicated::node::{Identity, Node, TickState};
 use crate::stick_table::replicated::{Replica, machine};
-use crate::stick_table::route::{Assignment, Route};
+use crate::stick_table::route::Assignment;
 use crate::stick_table::standalone::restore::RestoredEntry;
-use crate::stick_table::{Cursor, Remaining, Ticket};
-use crate::supervisor::groups::{Cause, GroupManager, Process, discover_at_start};
+use crate::stick_table::{Cursor, Remaining, TableReader};
+use crate::supervisor::groups::{GroupManager, Process, discover_at_start};
+use crate::supervisor::verdicts::Failover;
 use crate::util::clock::Millis;
 
 const TABLE_PATH: &str = "/state/stick_table";
-
-/// The `Runtime` of a simulated node. It supplies simulated time, and collects the node's proposals
-/// and lookup results.
-pub struct TestRuntime {
-    boot_time: AtomicU64,
-    running_time: AtomicU64,
-    /// The commands that the node has proposed, each with its version, its deadline and its reply
-    /// callback.
-    pub proposals: Mutex<VecDeque<(Bytes, u16, u64, ReplyCallback)>>,
-    pub completed: Mutex<VecDeque<(Ticket, Route)>>,
-    pub unapplied: Mutex<Vec<Bytes>>,
-    pub has_stored_table: AtomicBool,
-    pub are_verdicts_outdated: AtomicBool,
-    is_woken: AtomicBool,
-    generation: Mutex<Arc<Generation>>,
-}
-
-impl TestRuntime {
-    /// Sets the node's two clocks to the time `now`. The clock for timeouts leaves out `paused`,
-    /// the total ms for which the process was paused.
-    pub fn set_time(&self, now: u64, paused: u64) {
-        self.boot_time.store(now, Ordering::Relaxed);
-        self.running_time.store(now - paused, Ordering::Relaxed);
-    }
-}
-
-impl Runtime for Arc<TestRuntime> {
-    fn boot_time(&self) -> NodeTime {
-        NodeTime(self.boot_time.load(Ordering::Relaxed))
-    }
-
-    fn running_time(&self) -> Millis {
-        Millis(self.running_time.load(Ordering::Relaxed))
-    }
-
-    fn propose(&self, body: Bytes, version: u16, deadline: NodeTime, done: ReplyCallback) {
-        let mut proposals = self.proposals.lock().unwrap();
-        proposals.push_back((body, version, deadline.0, done));
-    }
-
-    fn complete(&self, ticket: Ticket, route: Route) {
-        self.completed.lock().unwrap().push_back((ticket, route));
-    }
-
-    fn with_groups(&self, look: &mut dyn FnMut(&Groups)) {
-        let generation = Arc::clone(&self.generation.lock().unwrap());
-        look(&generation.groups);
-    }
-
-    fn note(&self, _: bool, _: String) {}
-
-    fn unapplied_commands(&self) -> Vec<Bytes> {
-        self.unapplied.lock().unwrap().clone()
-    }
-
-    fn has_started_cold(&self) -> bool {
-        true
-    }
-
-    fn has_stored_table(&self) -> bool {
-        self.has_stored_table.load(Ordering::Relaxed)
-    }
-
-    fn are_verdicts_outdated(&self) -> bool {
-        self.are_verdicts_outdated.load(Ordering::Relaxed)
-    }
-
-    fn phase_changed(&self) {
-        self.is_woken.store(true, Ordering::Relaxed);
-    }
-}
-
-/// A stand-in for the proxy. It only builds and publishes configuration generations.
-pub struct TestProxy {
-    runtime: Arc<TestRuntime>,
-    registry: Arc<GroupRegistry>,
-    /// The servers in this node's latest DNS result for the `discover` name.
-    pub answer: Vec<Server>,
-}
-
-impl Process for TestProxy {
-    fn in_force(&self) -> Arc<Generation> {
-        Arc::clone(&self.runtime.generation.lock().unwrap())
-    }
-
-    fn publish(
-        &mut self,
-        cause: Cause,
-        config: ProcessSettings,
-        _: &GroupUpdate,
-    ) -> Result<(), String> {
-        let old = self.in_force();
-        let mut new = generation(old.number + 1, config, &self.registry);
-        if cause != Cause::Reload {
-            new.groups.keep_overrides_of(&old.groups);
-        }
-        *self.runtime.generation.lock().unwrap() = Arc::new(new);
-        self.runtime.phase_changed();
-        Ok(())
-    }
-
-    fn report_change(&self, _: GroupId, _: &str, _: Level) {}
-
-    fn listing(&self, _: &str) -> Option<Vec<IpAddr>> {
-        Some(self.answer.iter().map(|it| it.ip()).collect())
-    }
-
-    fn has_failed(&self, _: &Group) -> bool {
-        false
-    }
-
-    fn now(&self) -> Millis {
-        self.runtime.running_time()
-    }
-}
-
-fn generation(number: u64, config: ProcessSettings, registry: &GroupRegistry) -> Generation {
-    let all_up = |_| Arc::new(SharedStatus::up());
-    Generation::new(number, config, registry, &all_up, &|_| Vec::new())
-}
+/// The interval at which a simulated node runs its health checks.
+const CHECK_INTERVAL_MS: u64 = 200;
 
 /// The state of a simulated node that survives a restart of its process, except for the Raft log.
 #[derive(Clone)]
@@ -166,6 +52,10 @@ pub struct Machine {
     pub disk: Arc<MemoryDisk>,
     /// The last saved contents of the fallback stick table, which the node uses without a leader.
     pub served_alone: Vec<RestoredEntry>,
+    pub saved_checks: Vec<SavedState>,
+    /// The last index of the stick table's Raft log that the previous process has stored.
+    pub stored_index: u64,
+    pub blocked: Blocked,
     /// The simulated time at which the leader last had contact with this node.
     pub heard_at: u64,
     /// The simulated time after which the leader can be sure that this node's lease has expired.
@@ -199,6 +89,18 @@ pub struct Host {
     /// another run.
     synced: Index,
     manager: GroupManager,
+    failover: Failover,
+    pub votes: VoteMember,
+    /// The time at which the next health checks run.
+    checks_due: u64,
+    /// Whether a change of a group's state has started a review of the open connections.
+    pub is_review_due: bool,
+    /// Whether the supervisor is handing over to a new process, and so does no other work.
+    pub is_handing_over: bool,
+    /// The time at which the supervisor last wrote a file. It does no other work until that is synced.
+    wrote_at: u64,
+    /// The leases that begin once a slow disk has stored the log up to their index.
+    pub pending_leases: VecDeque<LeaseGrant>,
     absence: AbsenceFile,
     /// The index of the last Raft log entry that this node has applied.
     pub applied: u64,
@@ -232,25 +134,34 @@ impl Drop for Host {
 
 impl Host {
     /// Starts a new process on `machine` at the time `now`, with the same steps as the real
-    /// supervisor. `answer` is the DNS result for the `discover` name.
-    pub fn start(machine: Machine, boot: u64, now: u64, answer: Vec<Server>) -> Host {
+    /// supervisor. `answer` is the DNS result for the `discover` name. In an upgrade, the
+    /// process takes over the groups and health checks of `old`, but not its connections.
+    pub fn start(
+        machine: Machine,
+        boot: u64,
+        now: u64,
+        answer: Vec<Server>,
+        old: Option<&Host>,
+    ) -> Host {
         let (mut config, path) = (machine.settings(), Path::new(TABLE_PATH));
         let saved = SavedGroups::load_from(path, machine.disk.clone()).unwrap();
         let lookup = |_: &str| Some(answer.iter().map(|it| it.ip()).collect());
         let discovery = discover_at_start(&mut config, &saved, &lookup, Millis(now));
-        let (groups, registry) = (saved.update_for(&config), Arc::new(GroupRegistry::new(1)));
-        groups.apply_to(&config, &registry);
-        let runtime = Arc::new(TestRuntime {
-            boot_time: AtomicU64::new(now),
-            running_time: AtomicU64::new(now),
-            proposals: Mutex::default(),
-            completed: Mutex::default(),
-            unapplied: Mutex::default(),
-            has_stored_table: AtomicBool::new(false),
-            are_verdicts_outdated: AtomicBool::new(false),
-            is_woken: AtomicBool::new(true),
-            generation: Mutex::new(Arc::new(generation(1, config.clone(), &registry))),
-        });
+        let groups = saved.update_for(&config);
+        let proxy = TestProxy::new(&config, &groups, answer, old.is_some(), now);
+        let (runtime, registry) = (Arc::clone(&proxy.runtime), Arc::clone(&proxy.registry));
+        if let Some(old) = old {
+            proxy
+                .in_force()
+                .groups
+                .take_over(&old.generation().groups.hand_over());
+            proxy
+                .checks
+                .read()
+                .take_over(old.proxy.checks.read().hand_over());
+        } else {
+            proxy.checks.read().restore(&machine.saved_checks);
+        }
         let (replica, lease) = (
             Replica::new(Arc::clone(&registry)),
             LeaseWriter::new(HIT_LEASE_MS),
@@ -274,18 +185,29 @@ impl Host {
             discovery,
             Arc::clone(&registry),
             cluster,
-            &runtime.generation.lock().unwrap(),
+            &proxy.in_force(),
         );
         let mut absence = AbsenceFile::new(path, machine.disk.clone());
         absence.restore(&node, machine.served_alone.clone(), false);
+        let votes = SharedVotes::in_phase(machine.id, node.shared_phase());
+        runtime.votes.get_or_init(|| votes.clone());
+        let table = TableReader::Replicated(Arc::clone(&node));
         Host {
             state: machine::machine(Arc::clone(&replica), machine.id, Box::new(())),
-            sync: Synchronizer::new(Arc::clone(&link), Arc::clone(&registry), false),
-            proxy: TestProxy {
-                runtime: Arc::clone(&runtime),
-                registry,
-                answer,
-            },
+            sync: Synchronizer::new(Arc::clone(&link), registry, votes.clone(), old.is_some()),
+            failover: Failover::new(
+                table,
+                KeyType::Ip,
+                Index(machine.stored_index),
+                Arc::default(),
+            ),
+            votes: VoteMember::start(votes, boot, Arc::clone(&proxy.checks), now),
+            checks_due: now,
+            is_review_due: false,
+            is_handing_over: false,
+            wrote_at: 0,
+            pending_leases: VecDeque::new(),
+            proxy,
             machine,
             boot,
             runtime,
@@ -331,18 +253,20 @@ impl Host {
     pub fn reload(&mut self, file: File) {
         let has_changed = std::mem::replace(&mut self.machine.file, file) != file;
         let config = has_changed.then(|| self.machine.settings());
-        self.manager
-            .reload(&mut self.proxy, config.as_ref())
+        self.noting_reviews(|it| it.manager.reload(&mut it.proxy, config.as_ref()))
             .unwrap();
+        self.checks_due = 0;
         self.runtime.phase_changed();
     }
 
     /// Carries out `tcpffee drain`, `disable` or `enable` on this node, depending on `status`.
     pub fn order(&mut self, group: &str, status: Status, keep: bool) -> Result<(), String> {
         self.runtime.phase_changed();
-        let given = self
-            .manager
-            .set_status(&self.proxy, (group, status, keep), || ());
+        let given = self.noting_reviews(|it| {
+            it.failover.step(&it.proxy, &mut it.manager);
+            it.manager
+                .set_status(&it.proxy, (group, status, keep), || ())
+        });
         given.map(drop)
     }
 
@@ -366,15 +290,53 @@ impl Host {
         self.machine.served_alone = saved.collect();
     }
 
-    /// Does the work of the node's background threads for the time `now`. `is_dead` supplies the
-    /// health check result for each server.
+    /// Runs `work`, and records whether it has started a review of the open connections.
+    fn noting_reviews<T>(&mut self, work: impl FnOnce(&mut Host) -> T) -> T {
+        let (result, is_review_due) = without_review(|| work(self));
+        self.is_review_due |= is_review_due;
+        result
+    }
+
+    /// Does the work of the node's background threads for the time `now`. `check` supplies the result
+    /// of a server's health check.
     pub fn run_threads(
         &mut self,
         now: u64,
         leadership: Option<Leadership<'_>>,
-        is_dead: &dyn Fn(Server) -> bool,
+        check: &dyn Fn(Server) -> Outcome,
     ) {
         self.runtime.set_time(now, self.paused_ms);
+        self.noting_reviews(|it| {
+            it.run_checks(now, check);
+            it.run_cluster(now, leadership);
+            it.votes.run(now, it.proxy.now());
+            it.run_supervisor(now);
+        });
+    }
+
+    fn run_checks(&mut self, now: u64, check: &dyn Fn(Server) -> Outcome) {
+        if now < self.checks_due || self.machine.is_witness {
+            return;
+        }
+        // Vary the interval, so that the nodes do not check in step.
+        self.checks_due = now + CHECK_INTERVAL_MS - self.boot % 4 * 15;
+        let (generation, mut checks) = (self.generation(), self.proxy.checks.read());
+        for (group, key) in Vec::from_iter(checks.targets().map(|(group, _, it)| (group, it.key))) {
+            let outcome = check(Server::of(generation.groups.get(group).unwrap()));
+            if checks
+                .note(key, &outcome, Duration::ZERO, self.proxy.now())
+                .is_some()
+            {
+                self.runtime.phase_changed();
+            }
+        }
+        let disk = &self.machine.disk;
+        if !disk.is_full() && !disk.is_slow(now) && std::mem::take(&mut checks.is_unsaved) {
+            self.machine.saved_checks = checks.saved(SaveMode::Running);
+        }
+    }
+
+    fn run_cluster(&mut self, now: u64, leadership: Option<Leadership<'_>>) {
         if now.is_multiple_of(20) {
             self.node.tick(&mut self.tick);
         }
@@ -382,32 +344,35 @@ impl Host {
         let is_woken = self.runtime.is_woken.swap(false, Ordering::Relaxed);
         if is_woken || self.synced != agreed || now.is_multiple_of(100) {
             self.synced = agreed;
-            for group in self.generation().groups.iter() {
-                let health = if is_dead(Server::of(group)) {
-                    Status::Draining
-                } else {
-                    Status::Up
-                };
-                if group.health.status() != health {
-                    group.health.set(health, "");
-                }
-            }
             self.sync.step(&|| self.proxy.in_force(), running);
-            self.sync.lead(leadership, running);
+            self.sync
+                .lead(leadership, &self.proxy.in_force().config, running);
         }
-        if is_woken || now.is_multiple_of(250) {
+        if (is_woken || now.is_multiple_of(250)) && !self.machine.disk.is_slow(now) {
             self.absence.follow(&self.node);
+        }
+        if now.is_multiple_of(250) {
+            self.node.fallback().table().sweep(running);
+        }
+    }
+
+    fn run_supervisor(&mut self, now: u64) {
+        if self.machine.disk.take_written() {
+            self.wrote_at = now;
+        }
+        if self.is_handing_over || !self.machine.disk.has_synced(self.wrote_at, now) {
+            return;
         }
         if self.link.due().try_recv().is_ok() {
             self.manager.follow_cluster(&mut self.proxy);
             self.runtime.phase_changed();
         }
         if now.is_multiple_of(250) {
-            self.node.fallback().table().sweep(running);
             if self.manager.needs_polling(&self.generation().config) {
                 self.manager.discover(&mut self.proxy);
                 self.manager.save_addresses();
             }
+            self.failover.step(&self.proxy, &mut self.manager);
         }
     }
 }

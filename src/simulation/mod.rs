@@ -3,7 +3,8 @@
 //! files and disks.
 //!
 //! Each node runs the real code for the stick table, the phases, the synchronizer, the group
-//! manager and their files. The Raft log, the proxy, the servers and the disks are models. One seed
+//! manager and their files, and for the streaks, votes, verdicts and holds of health checks. The
+//! two Raft logs, the proxy, the servers and the disks are models. One seed
 //! determines every random event. Raft's own guarantees are assumed here; the Raft crate has its
 //! own simulation.
 
@@ -15,6 +16,9 @@ mod host; // one simulated node
 pub(crate) mod mutation; // switches that plant bugs in the real code on purpose
 pub(crate) mod odds; // the parameters of each kind of simulated cluster
 mod operator; // simulated reloads and drain or disable orders, and checks of their effect
+mod process; // stand-ins for the proxy, the clocks and Raft in one node
+mod servers; // outages of servers
+mod votes; // the Raft log of the health-check votes
 pub(crate) mod world; // the simulated cluster: Raft log, leader and time
 
 // The following modules contain the tests.
@@ -25,6 +29,7 @@ mod planted; // the simulation detects each planted bug
 mod races; // a connect completes just as its node loses or regains the cluster
 mod storms; // random faults while a majority of the nodes keeps working
 mod unanswered; // UDP clients whose servers do not reply
+mod verdicts; // servers fail and return, while nodes have trouble of their own
 
 use std::ops::Range;
 

@@ -44,13 +44,29 @@ pub enum Mutation {
     /// The node never retries a failed file write, and discards its fallback stick table if the
     /// `absence` file is missing.
     ForgetsFailedWrites,
+    /// The new process of an upgrade does not learn that a check with `rise = "manual"` has failed.
+    ForgetsFallsInUpgrade,
+    /// The node treats a primary that fails during a restart like a replica that has never passed.
+    ForgetsPassesInRestart,
+    /// The node repeats a lost release of a stick only with its next regular report.
+    DelaysLostReleases,
+    /// Open connections do not probe a server that fails only according to the stick table's log.
+    IgnoresLoggedFailures,
+    /// A leader of the stick table that receives no health-check votes does not resign.
+    LeadsWithoutVotes,
+    /// A node that receives no health-check votes keeps the last verdicts for ever.
+    KeepsLastVotes,
+    /// A node that receives no health-check votes disables groups by its own results.
+    DisablesWithoutVotes,
+    /// The node applies old health-check votes as soon as their Raft group works again.
+    FollowsOutdatedVotes,
 }
 
 impl Mutation {
     /// The planted bugs that random simulation runs must detect. [`Mutation::ForgetsSenders`] is
     /// left out, because it breaks no promise that the history checks; a flood test in `unanswered`
     /// detects that bug.
-    pub const IN_RANDOM_WORLDS: [Mutation; 15] = [
+    pub const IN_RANDOM_WORLDS: [Mutation; 23] = [
         Mutation::HitsWithoutLease,
         Mutation::HitsProvisional,
         Mutation::HitsWhileMoving,
@@ -66,6 +82,14 @@ impl Mutation {
         Mutation::ServesBeforeClaims,
         Mutation::HashesNumbers,
         Mutation::ForgetsFailedWrites,
+        Mutation::ForgetsFallsInUpgrade,
+        Mutation::ForgetsPassesInRestart,
+        Mutation::DelaysLostReleases,
+        Mutation::IgnoresLoggedFailures,
+        Mutation::LeadsWithoutVotes,
+        Mutation::KeepsLastVotes,
+        Mutation::DisablesWithoutVotes,
+        Mutation::FollowsOutdatedVotes,
     ];
 }
 

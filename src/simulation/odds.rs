@@ -2,6 +2,7 @@
 
 use tcpffee_test_support::rng::Rng;
 
+use super::world::EXPIRATION_MS;
 use crate::config::NoQuorum;
 
 /// The parameters of one simulated cluster. The `u32` fields are probabilities per simulation step,
@@ -14,12 +15,24 @@ pub struct Odds {
     pub no_quorum_after: u64,
     /// Whether the node with the highest number is a witness.
     pub has_witness: bool,
+    /// The `expiration` setting of all nodes, in seconds.
+    pub expiration: u64,
+    /// Whether the health check has `fall_action = "Disabled"` instead of `"Draining"`.
+    pub disables: bool,
+    /// Whether the health check has `rise = "manual"`.
+    pub holds: bool,
+    /// Whether all servers but the first are backups.
+    pub has_backups: bool,
+    /// Whether the configuration has `key = "everybody"`.
+    pub is_for_everybody: bool,
     /// The probability that a node's process is paused for a while, in millionths per step.
     pub pause: u32,
     pub cut: u32,
     pub kill: u32,
     pub no_leader: u32,
     pub slow: u32,
+    /// The probability that a node's disk is slow or hangs for a while, in millionths per step.
+    pub slow_disk: u32,
     /// The probability that a server refuses new connections for a while, in millionths per step.
     /// Health checks detect this, and open connections continue.
     pub dies: u32,
@@ -63,11 +76,17 @@ pub const STORMY: Odds = Odds {
     no_quorum: NoQuorum::Refuse,
     no_quorum_after: 3,
     has_witness: false,
+    expiration: EXPIRATION_MS / 1_000,
+    disables: false,
+    holds: false,
+    has_backups: false,
+    is_for_everybody: false,
     pause: 0,
     cut: 300,
     kill: 200,
     no_leader: 200,
     slow: 400,
+    slow_disk: 0,
     dies: 0,
     status: 100,
     edit: 0,
@@ -99,6 +118,7 @@ impl Odds {
             kill: 0,
             no_leader: 0,
             slow: 0,
+            slow_disk: 0,
             dies: 0,
             status: 0,
             edit: 0,

@@ -219,8 +219,14 @@ impl World {
     }
 
     /// Records a violation if a node has just connected to a server that was disabled with
-    /// `--keep`, although the node should know that by now.
+    /// `--keep`, although the node should know that by now, or to a server that must be held.
     pub(super) fn check_use(&mut self, host: usize, server: Server) {
+        if self.held == Some(server) {
+            self.history.fail(
+                self.now,
+                format!("node {host} uses {server:?}, which must be held"),
+            );
+        }
         let order = self
             .operator
             .orders
@@ -251,8 +257,12 @@ impl World {
                 .groups
                 .iter()
                 // Treat a discovered address that has left DNS as unusable, because its clients are
-                // moved 30 s later.
-                .filter(|it| it.intended_status().is_usable() && !it.settings.is_gone())
+                // moved at their first failed connect, or 30 s later.
+                .filter(|it| {
+                    it.intended_status().is_usable()
+                        && it.health.status().is_usable()
+                        && !it.settings.has_left()
+                })
             {
                 usable_on[usize::from(Server::of(group).0)] += 1;
             }

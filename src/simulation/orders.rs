@@ -232,7 +232,12 @@ fn an_order_reaches_no_other_group_while_a_cluster_forms_from_differently_number
         world.run(1_000);
         for server in Server::IN_FILES {
             let expected = if server == X { Disabled } else { Up };
-            assert_eq!(status(&world, 1, server), Some(expected), "{seed}");
+            assert_eq!(
+                status(&world, 1, server),
+                Some(expected),
+                "seed {seed}:\n{}",
+                world.log_of(0, world.now)
+            );
         }
     }
 }

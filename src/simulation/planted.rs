@@ -5,6 +5,7 @@ use tcpffee_test_support::scaled;
 use super::mutation::{self, Mutation};
 use super::outages::after_outages;
 use super::storms::{CHANGES, CROWDED, PAUSES, SWITCHES, after_storm};
+use super::verdicts::{self, after_failures};
 use super::world::World;
 use super::{odds::STORMY, seeds};
 
@@ -19,6 +20,16 @@ fn world_for(fault: Mutation, seed: u64) -> World {
         RelaysWithoutLease | RelaysByLostEntries => after_storm(seed, SWITCHES),
         EndsOrdersOfRemoved => after_storm(seed, CHANGES),
         ServesBeforeClaims | HashesNumbers | ForgetsFailedWrites => after_outages(seed),
+        ForgetsFallsInUpgrade => after_failures(seed, true, &[verdicts::fail_in_upgrade]),
+        ForgetsPassesInRestart => after_failures(seed, true, &[verdicts::fail_in_restart]),
+        DelaysLostReleases => after_failures(seed, false, &[verdicts::fail_and_lose_releases]),
+        IgnoresLoggedFailures | LeadsWithoutVotes => {
+            after_failures(seed, false, &[verdicts::fail_without_votes])
+        }
+        KeepsLastVotes | FollowsOutdatedVotes => {
+            after_failures(seed, false, &[verdicts::return_without_votes])
+        }
+        DisablesWithoutVotes => after_failures(seed, false, &[verdicts::fail_for_one_node]),
         _ => after_storm(seed, STORMY),
     }
 }

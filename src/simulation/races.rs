@@ -157,9 +157,9 @@ fn a_waiting_client_gets_the_second_server_that_a_dead_node_had_just_given_it() 
         world.hosts[NODE].slow_until = world.now + 500;
         // Let one server refuse for just this connection, too briefly for the health checks to
         // notice.
-        world.dead_until[dead] = u64::MAX;
+        world.outages[dead].until = u64::MAX;
         let server = world.visit(0, CLIENT).unwrap();
-        world.dead_until[dead] = 0;
+        world.outages[dead].until = 0;
         world.switch_off(0, FOREVER);
         assert_eq!(world.visit(NODE, CLIENT), Some(server));
     }

@@ -104,6 +104,15 @@ fn pauses_among_all_other_faults_send_no_key_to_another_group() {
 
 #[test]
 #[ignore = "takes long"]
+fn slow_and_hanging_disks_send_no_key_to_another_group() {
+    assert_kept(Odds {
+        slow_disk: 200,
+        ..STORMY
+    });
+}
+
+#[test]
+#[ignore = "takes long"]
 fn only_entries_without_connections_are_evicted_or_leave_dead_servers() {
     let odds = Odds {
         dies: 800,

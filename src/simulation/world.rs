@@ -1,7 +1,8 @@
 //! The simulated cluster (a *world*): its time, its leader and a model of the Raft log. The model
-//! commits every command that reaches the leader. Leases, and the wait until all nodes have applied
-//! a change, follow the real rules.
+//! commits every command that reaches the leader, as soon as slow disks allow. Leases, and the wait
+//! until all nodes have applied a change, follow the real rules.
 
+use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -20,10 +21,10 @@ use super::history::History;
 use super::host::{Host, Machine};
 use super::odds::Odds;
 use super::operator::Operator;
+use super::servers::Outage;
+use super::votes::{Blocked, VoteGroup};
 use crate::cluster::sync::Leadership;
-use crate::groups::Status;
 use crate::stick_table::replicated::ops::{Batch, Op, VERSION};
-use crate::stick_table::tests::fixtures::ip;
 
 /// The `expiration` setting of the simulated nodes: how long a stick lives after its last activity.
 pub const EXPIRATION_MS: u64 = 3_000;
@@ -102,12 +103,18 @@ pub struct World {
     pub(super) returns: BTreeSet<(u64, u32)>,
     pub(super) next_token: u64,
     pub(super) next_boot: u64,
-    /// For each server, the simulated time until which it refuses new connections.
-    pub(super) dead_until: [u64; 5],
+    /// The last outage of each server.
+    pub(super) outages: [Outage; 5],
+    /// A server that must get no client, because a check with `rise = "manual"` has failed.
+    pub(super) held: Option<Server>,
+    /// The simulated time until which each command that releases a stick is lost.
+    pub(super) loses_releases_until: u64,
+    pub(super) votes: VoteGroup,
     pub(super) leader: Option<usize>,
     pub(super) leads_since: u64,
     pub(super) no_leader_until: u64,
     log: Vec<LogEntry>,
+    committed: u64,
     log_time: u64,
     last_entry_at: u64,
     commands: Vec<Command>,
@@ -127,17 +134,28 @@ impl World {
                 file: operator.file,
                 disk: Arc::default(),
                 served_alone: Vec::new(),
+                saved_checks: Vec::new(),
+                stored_index: 0,
+                blocked: Blocked::Nothing,
                 heard_at: now,
                 lease_until: 0,
                 cut_until: 0,
                 cut_since: None,
             };
-            Host::start(machine, number as u64 + 1, now, operator.listed.clone())
+            Host::start(
+                machine,
+                number as u64 + 1,
+                now,
+                operator.listed.clone(),
+                None,
+            )
         };
         World {
             now,
             rng: Rng::new(seed),
-            history: History::new(odds.room > 0 || odds.dies > 0),
+            history: History::new(
+                odds.room > 0 || odds.dies > 0 || odds.expiration * 1_000 != EXPIRATION_MS,
+            ),
             odds,
             hosts: (0..nodes).map(host).collect(),
             operator,
@@ -152,7 +170,11 @@ impl World {
             returns: BTreeSet::new(),
             next_token: 1,
             next_boot: nodes as u64,
-            dead_until: [0; 5],
+            outages: Default::default(),
+            held: None,
+            loses_releases_until: 0,
+            votes: VoteGroup::default(),
+            committed: 0,
             leader: Some(0),
             leads_since: 0,
             no_leader_until: 0,
@@ -184,9 +206,13 @@ impl World {
         self.note_unusable();
         self.advance_log_time();
         self.deliver_commands();
+        self.commit();
         self.send_heartbeats();
         self.apply();
         self.deliver_answers();
+        if self.now.is_multiple_of(20) {
+            self.replicate_votes();
+        }
         self.tick_nodes();
         self.connections();
         if self.odds.resets {
@@ -223,7 +249,7 @@ impl World {
     /// Returns, as text, the log's operations up to the time `until` that concern the client `key`,
     /// the nodes' registrations, or drain and disable orders. This helps to explain a violation.
     pub fn log_of(&self, key: u32, until: u64) -> String {
-        let client = format!("{:?},", ip(key));
+        let client = format!("{:?},", super::clients::key(key).ip);
         let mut lines = String::new();
         for (index, entry) in (1..).zip(&self.log) {
             let Content::Command(body, _) = &entry.content else {
@@ -239,6 +265,7 @@ impl World {
                     op,
                     Op::SetConfig(_)
                         | Op::Unregister { .. }
+                        | Op::HealthStatuses(_)
                         | Op::Order { .. }
                         | Op::DerivedOrder { .. }
                         | Op::Claiming(_)
@@ -247,7 +274,7 @@ impl World {
                 if text.contains(&client) || is_general {
                     let LogEntry { at, time, .. } = entry;
                     let from = batch.from.0 - 1;
-                    lines += &format!("{at} ({index}, log time {time}) node {from}: {text:.400}\n");
+                    lines += &format!("{at} ({index}, log time {time}) node {from}: {text:.600}\n");
                 }
             }
         }
@@ -323,11 +350,16 @@ impl World {
             let from = &self.hosts[command.from.host];
             let has_ended = command.from.boot != from.boot;
             let is_paused = from.paused.is_some();
+            let is_lost = self.now < self.loses_releases_until
+                && decoded(&command.body)
+                    .ops
+                    .iter()
+                    .any(|op| matches!(op, Op::Release { .. }));
             if is_paused && command.at.is_multiple_of(2) {
                 // Hold back about half of a paused node's commands, as if they had not left the
                 // process before the pause.
                 self.commands.push(command);
-            } else if self.now >= command.deadline && !is_paused {
+            } else if (self.now >= command.deadline || is_lost) && !is_paused {
                 if !has_ended {
                     (command.from.done)(Err(ProposalError::TimedOut));
                 }
@@ -347,7 +379,6 @@ impl World {
         if !self.now.is_multiple_of(HEARTBEAT_MS) || self.ready_leader().is_none() {
             return;
         }
-        let commit = self.log.len() as u64;
         for number in 0..self.hosts.len() {
             if !self.is_connected(number) {
                 continue;
@@ -357,14 +388,41 @@ impl World {
             // Backdate the lease's timestamp by a round trip between the node and the leader.
             let stamp = self.now - self.rng.below(40);
             host.machine.lease_until = host.machine.lease_until.max(self.now + LEASE_LIMIT_MS);
-            if host.applied >= commit {
-                host.lease.granted(LeaseGrant {
-                    stamp: NodeTime(stamp),
-                    time: LogTime(self.log_time),
-                    commit: Index(commit),
-                });
+            host.pending_leases.push_back(LeaseGrant {
+                stamp: NodeTime(stamp),
+                time: LogTime(self.log_time),
+                commit: Index(self.committed),
+            });
+            while let Some(&grant) = host
+                .pending_leases
+                .front()
+                .filter(|it| it.commit.0 <= host.applied)
+            {
+                host.lease.granted(grant);
+                host.pending_leases.pop_front();
+            }
+            if !host.machine.disk.is_slow(self.now) {
+                host.pending_leases.clear();
             }
         }
+    }
+
+    fn commit(&mut self) {
+        while self
+            .log
+            .get(self.committed as usize)
+            .is_some_and(|it| self.is_on_enough_disks(it.at))
+        {
+            self.committed += 1;
+        }
+    }
+
+    /// Returns whether no slow disk delays the commit of an entry that was appended at the time `at`.
+    pub(super) fn is_on_enough_disks(&self, at: u64) -> bool {
+        let has_synced = |&it: &usize| self.hosts[it].machine.disk.has_synced(at, self.now);
+        let synced = (0..self.hosts.len()).filter(has_synced);
+        synced.clone().count() == self.hosts.len()
+            || synced.filter(|&it| self.is_connected(it)).count() > self.hosts.len() / 2
     }
 
     fn apply(&mut self) {
@@ -381,7 +439,7 @@ impl World {
                     .count()
                     <= self.hosts.len() / 2;
             if self.is_connected(number) && !is_slow && !is_late && !is_stuck {
-                self.apply_log(number, u64::MAX);
+                self.apply_log(number, self.committed);
             }
             if is_stuck {
                 let host = &self.hosts[number];
@@ -399,6 +457,7 @@ impl World {
         let host = &mut self.hosts[number];
         while let Some(entry) = self.log.get(host.applied as usize)
             && host.applied < upto
+            && host.machine.disk.has_synced(entry.at, self.now)
         {
             let index = host.applied + 1;
             let event = match &entry.content {
@@ -432,7 +491,7 @@ impl World {
         }
     }
 
-    fn membership(&self) -> Membership {
+    pub(super) fn membership(&self) -> Membership {
         let member = |host: &Host| {
             let member = Member {
                 role: Role::Voter,
@@ -479,8 +538,7 @@ impl World {
 
     /// Runs one step of the background threads on every running node.
     fn tick_nodes(&mut self) {
-        let (now, passed, dead_until) = (self.now, self.applied_everywhere(), self.dead_until);
-        let is_dead = |server: Server| now < dead_until[usize::from(server.0)];
+        let (now, passed, outages) = (self.now, self.applied_everywhere(), self.outages);
         let heard_at: Vec<u64> = self.hosts.iter().map(|it| it.machine.heard_at).collect();
         for number in 0..self.hosts.len() {
             if !self.is_up(number) {
@@ -492,23 +550,18 @@ impl World {
             host.runtime
                 .has_stored_table
                 .store(has_stored_table, Ordering::Relaxed);
-            let generation = host.generation();
-            let failing = || {
-                let dead = generation
-                    .groups
-                    .iter()
-                    .filter(|it| is_dead(Server::of(it)));
-                Some(
-                    dead.map(|it| (it.stick_id, Status::Draining, "it refuses".to_owned()))
-                        .collect(),
-                )
-            };
+            let (checks, resigns) = (Arc::clone(&host.proxy.checks), Cell::new(false));
             let leadership = Leadership {
                 silent_ms: &|node| Some(now - heard_at[node.0 as usize - 1]),
                 has_passed: &|index| index.0 <= passed,
-                failing: &failing,
+                failing: &|| checks.read().verdicts_for_cluster(),
+                resign: &|| resigns.set(true),
             };
-            host.run_threads(now, leads.then_some(leadership), &is_dead);
+            let check = |server: Server| outages[usize::from(server.0)].check(number, now);
+            host.run_threads(now, leads.then_some(leadership), &check);
+            if resigns.get() {
+                self.resign(number);
+            }
         }
     }
 

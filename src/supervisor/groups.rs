@@ -12,12 +12,14 @@ use std::sync::Arc;
 use log::Level;
 
 use super::orders::{self, Report};
+use super::verdicts::forget_falls;
 use crate::cluster::{GroupLink, Orders, OwnOrder};
 use crate::config::{GroupId, ProcessSettings};
 use crate::groups::discovery::{Discovery, DiscoveryInputs, Listing, Server};
 use crate::groups::saved_groups::{GroupUpdate, Renumbering, SavedGroups, identities_of_name};
 use crate::groups::state::batch;
 use crate::groups::{Group, GroupRegistry, Groups, HOLD_REASON, Status};
+use crate::health::SharedChecks;
 use crate::proxy::generation::Generation;
 use crate::stick_table::replicated::node::Sending;
 use crate::stick_table::replicated::ops::Discovered;
@@ -40,6 +42,7 @@ pub(crate) enum Cause {
 /// own implementation.
 pub(crate) trait Process {
     fn in_force(&self) -> Arc<Generation>;
+    fn checks(&self) -> &SharedChecks;
     /// Switches the process to new settings and groups. This can fail only for [`Cause::Reload`],
     /// and then changes nothing.
     fn publish(
@@ -289,6 +292,9 @@ impl GroupManager {
             Err(error) => return Err(error),
         };
         let is_logged = link.as_ref().is_some_and(|it| it.can_log_orders());
+        if status == Status::Up {
+            forget_falls(process, group);
+        }
         let given = orders::give(process, &mut self.saved, group, (status, keep), is_logged)?;
         self.send_order(
             &generation,

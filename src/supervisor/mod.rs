@@ -23,7 +23,7 @@ mod starting; // the individual steps of starting the process
 mod stop; // lets open connections end, then saves the state
 pub mod systemd; // reports to the service manager, and feeds its watchdog
 pub mod upgrade; // hands the running process's state over to a newly installed binary
-mod verdicts; // acts on health check results without waiting for a client
+pub(crate) mod verdicts; // acts on health check results without waiting for a client
 
 use std::net::TcpListener;
 use std::ops::ControlFlow;
@@ -86,7 +86,7 @@ pub struct Supervisor {
     /// Receives a message when the address of a host name has changed.
     names_changed: Receiver<()>,
     groups: GroupManager,
-    everybody: verdicts::Everybody,
+    failover: verdicts::Failover,
     event_log: Arc<EventLog>,
     statistics: Arc<Statistics>,
     /// The HTTP server for statistics. It keeps serving while the process stops, until the state is
@@ -127,7 +127,7 @@ impl Supervisor {
             self.follow_verdicts();
             self.follow_addresses();
             let needs_polling = self.groups.needs_polling(&self.proxy.in_force().config)
-                || self.has_verdicts_to_follow()
+                || self.failover.needs_polling(&self.proxy.in_force().config)
                 || self.evacuation.needs_polling();
             let address_poll = if !self.pid_file.retry() || needs_polling {
                 after(ADDRESS_POLL)
@@ -246,7 +246,7 @@ impl Supervisor {
 
 /// Builds the plan of health checks for `config`. `groups` supplies the ids by which sticks and the
 /// cluster refer to each group.
-fn check_plan(config: &ProcessSettings, groups: &GroupUpdate) -> Plan {
+pub(crate) fn check_plan(config: &ProcessSettings, groups: &GroupUpdate) -> Plan {
     let plan = Plan::from(config).with_standalone_ids(&groups.standalone_ids());
     plan.with_cluster_ids(groups.cluster_ids())
 }

@@ -110,8 +110,8 @@ impl Mode {
             return Ok(());
         };
         let (completer, view) = (proxy.completer(), proxy.view());
-        let health = health.view();
-        let health_statuses = Box::new(move || health.verdicts_for_cluster());
+        let checks = Arc::clone(health.checks());
+        let health_statuses = Box::new(move || checks.read().verdicts_for_cluster());
         cluster.serve_proxy(
             completer,
             view,

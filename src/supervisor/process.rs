@@ -12,7 +12,7 @@ use super::{ORDER_TIMEOUT, Supervisor, addresses_of, check_plan};
 use crate::config::{GroupId, ProcessSettings};
 use crate::groups::saved_groups::GroupUpdate;
 use crate::groups::{Group, Groups};
-use crate::health::Health;
+use crate::health::{Health, SharedChecks};
 use crate::net::resolve::{DISCOVERY_INTERVAL, Resolver};
 use crate::proxy::generation::Generation;
 use crate::proxy::{self, Proxy};
@@ -29,6 +29,10 @@ pub(super) struct RunningProcess<'a> {
 impl Process for RunningProcess<'_> {
     fn in_force(&self) -> Arc<Generation> {
         self.proxy.in_force()
+    }
+
+    fn checks(&self) -> &SharedChecks {
+        self.health.checks()
     }
 
     fn publish(
@@ -72,7 +76,7 @@ impl Process for RunningProcess<'_> {
         group.settings.watch_check().is_some_and(|it| {
             // Count a client's recent failed connect as a failure too, because the server's outage
             // may have ended before its address left DNS.
-            self.health.has_failed(group.id, &it)
+            self.checks().read().has_failed(group.id, &it)
                 || group.has_failed_recently(
                     (it.protocol, it.port),
                     2 * DISCOVERY_INTERVAL,
@@ -106,6 +110,19 @@ impl Supervisor {
         let (groups, mut process) = self.groups_and_process();
         groups.follow_cluster(&mut process);
         self.mode.wake_cluster();
+    }
+
+    pub(super) fn follow_verdicts(&mut self) {
+        // Exempt this work from the watchdog. A hanging disk must not get the process killed, with
+        // all its connections.
+        let _busy = self.watched.busy(Duration::MAX);
+        let process = RunningProcess {
+            proxy: &mut self.proxy,
+            health: &self.health,
+            names: &self.names,
+            clock: self.clock,
+        };
+        self.failover.step(&process, &mut self.groups);
     }
 
     /// Applies new `discover` results, publishes DNS warnings, and saves the server addresses in

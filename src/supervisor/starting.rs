@@ -11,6 +11,7 @@ use crossbeam_channel::{Receiver, bounded};
 use super::groups::{GroupManager, discover_at_start};
 use super::mode::PreparedMode;
 use super::systemd::watchdog::Watchdog;
+use super::verdicts::Failover;
 use super::{Launch, StartError, Supervisor, addresses_of, check_plan};
 use crate::cluster::{self, Cluster};
 use crate::config::Presence;
@@ -236,6 +237,13 @@ impl<'a> Starting<'a> {
             &proxy.in_force(),
         );
         let mut mode = self.mode.start(self.parts, clock)?;
+        let stored = mode.cluster().map(|it| it.stored_index).unwrap_or_default();
+        let failover = Failover::new(
+            mode.table_reader(),
+            start.environment.key_type,
+            stored,
+            Arc::clone(&event_log),
+        );
         proxy.resume();
 
         let statuses = proxy.statuses();
@@ -283,7 +291,7 @@ impl<'a> Starting<'a> {
             is_upgrade,
         );
         Ok(Supervisor {
-            everybody: super::verdicts::Everybody::default(),
+            failover,
             evacuation,
             proxy,
             health,

@@ -2,96 +2,151 @@
 //! with `rise = "manual"` is held out of service. The single stick of a `key = "everybody"` service
 //! is moved off a failed group.
 
-use std::collections::HashMap;
-use std::time::Duration;
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
 
-use super::Supervisor;
-use super::mode::Mode;
-use super::process::RunningProcess;
-use crate::config::{GroupSettings, ServiceId, ServiceSettings};
+use log::Level;
+use tcpffee_raft::ids::Index;
+
+use super::groups::{GroupManager, Process};
+use crate::config::{KeyType, ProcessSettings, ServiceId, ServiceSettings};
+use crate::groups::state::batch;
 use crate::groups::{Group, Groups, StickId};
+use crate::health::Fall;
 use crate::stick_table::replicated::node::Sending;
-use crate::stick_table::{Key, KeyParts, successor};
-use crate::util::event_log::EventKind;
+use crate::stick_table::{Key, KeyParts, TableReader, successor};
+use crate::util::clock::Millis;
+use crate::util::event_log::{EventKind, EventLog};
 
-/// The failover state of the services with `key = "everybody"`, in which all clients share one
-/// stick.
-#[derive(Debug, Default)]
-pub(super) struct Everybody {
+/// Holds the groups that fail a check with `rise = "manual"`, and moves the sticks of services with
+/// `key = "everybody"`. Simulated clusters run the same code.
+pub(crate) struct Failover {
+    table: TableReader,
+    key_type: KeyType,
+    event_log: Arc<EventLog>,
     /// For each `key = "everybody"` service, the group that its stick pointed to at the last poll.
-    /// It is kept so that a change can be logged.
-    groups: HashMap<ServiceId, StickId>,
+    active: HashMap<ServiceId, StickId>,
+    /// The groups that the stick of a `key = "everybody"` service has left since the start.
+    replaced: HashSet<StickId>,
+    /// The index of the Raft log up to which this node has taken note of holds and `enable` orders.
+    orders_seen: Index,
     /// In a cluster, tracks the failover operations that have been proposed to the Raft log.
     moves: Sending,
 }
 
-impl Supervisor {
-    /// Returns whether [`Supervisor::follow_verdicts`] must be called periodically. That is so if a
-    /// check has `rise = "manual"`, or if checks can take out a group of a `key = "everybody"`
-    /// service.
-    pub(super) fn has_verdicts_to_follow(&self) -> bool {
-        let has_some = |group: &GroupSettings| {
-            group.healthchecks.iter().any(|it| it.rises_manually())
-                || (group.has_deciding_check() && self.is_for_everybody(&group.service))
-        };
-        self.proxy
-            .in_force()
-            .config
-            .groups
-            .iter()
-            .any(|it| has_some(it))
+impl Failover {
+    /// Creates the state of a new process. In a cluster, `stored` is the last index of the Raft log
+    /// that the previous process has left.
+    pub fn new(
+        table: TableReader,
+        key_type: KeyType,
+        stored: Index,
+        event_log: Arc<EventLog>,
+    ) -> Failover {
+        Failover {
+            table,
+            key_type,
+            event_log,
+            active: HashMap::new(),
+            replaced: HashSet::new(),
+            orders_seen: stored,
+            moves: Sending::default(),
+        }
     }
 
-    pub(super) fn follow_verdicts(&mut self) {
-        if !self.has_verdicts_to_follow() {
+    /// Returns whether [`Failover::step`] must be called periodically.
+    pub fn needs_polling(&self, config: &ProcessSettings) -> bool {
+        config.groups.iter().any(|group| {
+            group.healthchecks.iter().any(|it| it.rises_manually())
+                || (group.has_deciding_check() && self.is_for_everybody(&group.service))
+        })
+    }
+
+    pub fn step(&mut self, process: &dyn Process, manager: &mut GroupManager) {
+        let generation = process.in_force();
+        if !self.needs_polling(&generation.config) {
             return;
         }
-        // Exempt this work from the watchdog. A hanging disk must not get the process killed, with
-        // all its connections.
-        let _busy = self.watched.busy(Duration::MAX);
-        let process = RunningProcess {
-            proxy: &mut self.proxy,
-            health: &self.health,
-            names: &self.names,
-            clock: self.clock,
+        self.fail_over_shared_sticks(process);
+        self.follow_orders(process);
+        let falls = process.checks().write().checks().falls();
+        for (id, fall, status) in falls {
+            let Some(group) = generation.groups.get(id) else {
+                continue;
+            };
+            let mut others = generation.groups.of_service(group.service);
+            if fall == Fall::Seen || others.any(|it| self.has_replaced(it, group, fall)) {
+                manager.hold(process, id, status);
+            } else if !process.checks().read().has_recovered(id) {
+                continue;
+            }
+            forget_falls(process, group);
+        }
+    }
+
+    /// Forgets the failures of groups that another node has enabled meanwhile. Otherwise a node that
+    /// was away would undo the operator's order with a second hold.
+    fn follow_orders(&mut self, process: &dyn Process) {
+        let TableReader::Replicated(node) = &self.table else {
+            return;
         };
-        self.health
-            .give_pending_holds(|group, status| self.groups.hold(&process, group, status));
-        self.fail_over_shared_sticks();
+        if node.has_lease() {
+            let orders = &node.replica().roles().orders;
+            for (group, identity) in process.in_force().identified_groups() {
+                if orders
+                    .get(&identity)
+                    .is_some_and(|it| it.at > self.orders_seen && !it.order.keeps_out())
+                {
+                    forget_falls(process, group);
+                }
+            }
+            self.orders_seen = orders.values().map(|it| it.at).max().unwrap_or_default();
+        }
+    }
+
+    /// Returns whether `other` has served clients in place of `group`, whose server has failed
+    /// across a restart. A standby that boots late has not been replaced by the active server.
+    fn has_replaced(&self, other: &Group, group: &Group, fall: Fall) -> bool {
+        let (service, rank) = (
+            &group.settings.service,
+            other.backup_rank().cmp(&group.backup_rank()),
+        );
+        let stands_in = if self.is_for_everybody(service) {
+            self.replaced.contains(&group.stick_id) || (service.failback && rank.is_gt())
+        } else {
+            rank.is_gt() || (rank.is_eq() && fall != Fall::BeforeVerdict)
+        };
+        let shares_clients = !other.settings.is_reserved() || group.settings.is_reserved();
+        stands_in && shares_clients && other.id != group.id && other.counters.has_served()
     }
 
     /// Moves the stick of each `key = "everybody"` service off a failed group, without waiting for
     /// a client. Otherwise a primary that fails and recovers while no client connects would get all
     /// clients again.
-    fn fail_over_shared_sticks(&mut self) {
-        let (generation, now) = (self.proxy.in_force(), self.clock.now());
+    fn fail_over_shared_sticks(&mut self, process: &dyn Process) {
+        let (generation, now) = (process.in_force(), process.now());
         let mut ops = Vec::new();
         for service in &generation.config.services {
-            let Some((key, from)) = self.stick_of_everybody(&generation.groups, service) else {
+            let Some((key, from)) = self.stick_of_everybody(&generation.groups, service, now)
+            else {
                 continue;
             };
-            self.log_move(&generation.groups, from);
-            let to = self
-                .needs_failover_from(from)
+            self.note_move(&generation.groups, from);
+            let to = needs_failover(process, from)
                 .then(|| successor(&generation.groups, from, key.as_ref(), now));
             let Some(to) = to.flatten() else { continue };
             let (groups, is_disabled) = ((from.stick_id, to.stick_id), !from.status().is_usable());
-            match &self.mode {
-                Mode::Standalone { table, .. } => {
+            match &self.table {
+                TableReader::Standalone(table) => {
                     table.fail_over(key.as_ref(), groups, is_disabled, now)
                 }
-                Mode::Clustered(cluster) => {
-                    ops.extend(
-                        cluster
-                            .node()
-                            .operators()
-                            .fail_over(&key, groups, is_disabled),
-                    );
+                TableReader::Replicated(node) => {
+                    ops.extend(node.operators().fail_over(&key, groups, is_disabled))
                 }
             }
         }
-        if let Some(cluster) = self.mode.cluster() {
-            self.everybody.moves.send(&cluster.node(), ops);
+        if let TableReader::Replicated(node) = &self.table {
+            self.moves.send(node, ops);
         }
     }
 
@@ -99,6 +154,7 @@ impl Supervisor {
         &self,
         groups: &'g Groups,
         service: &ServiceSettings,
+        now: Millis,
     ) -> Option<(Key, &'g Group)> {
         if !self.is_for_everybody(service) {
             return None;
@@ -109,21 +165,20 @@ impl Supervisor {
             message: None,
         }
         .to_key();
-        let stick = self
-            .mode
-            .table_reader()
-            .stick(key.as_ref(), self.clock.now())?;
+        let stick = self.table.stick(key.as_ref(), now)?;
         Some((key, groups.of_stick(stick.group)?))
     }
 
-    /// Logs a failover if the stick of a `key = "everybody"` service has moved to `group` since the
+    /// Records a failover if the stick of a `key = "everybody"` service has moved to `group` since the
     /// last call.
-    fn log_move(&mut self, groups: &Groups, group: &Group) {
-        let before = self.everybody.groups.insert(group.service, group.stick_id);
+    fn note_move(&mut self, groups: &Groups, group: &Group) {
+        let before = self.active.insert(group.service, group.stick_id);
         if let Some(before) = before
             .filter(|it| *it != group.stick_id)
             .and_then(|it| groups.of_stick(it))
         {
+            self.replaced.retain(|&it| groups.of_stick(it).is_some());
+            self.replaced.insert(before.stick_id);
             let text = format!(
                 "everybody has moved from {} to {}",
                 before.title(),
@@ -134,18 +189,31 @@ impl Supervisor {
         }
     }
 
-    /// Returns whether a stick must leave `group` because health checks have disabled the group or
-    /// found its server dead.
-    fn needs_failover_from(&self, group: &Group) -> bool {
-        let is_out = if group.status().is_usable() {
-            group.state().is_out_by_checks() && self.health.finds_dead(group.id)
-        } else {
-            group.state().fails_checks || group.state().is_held
-        };
-        is_out && (group.state().is_held || self.health.is_certain(group.id))
-    }
-
     fn is_for_everybody(&self, service: &ServiceSettings) -> bool {
-        service.sticky && service.client_key(self.environment.key_type).is_everybody()
+        service.sticky && service.client_key(self.key_type).is_everybody()
     }
+}
+
+/// Returns whether a stick must leave `group` because health checks have disabled the group or
+/// found its server dead.
+fn needs_failover(process: &dyn Process, group: &Group) -> bool {
+    let (state, checks) = (group.state(), process.checks().read());
+    let is_out = if state.status.is_usable() {
+        state.is_out_by_checks() && checks.finds_dead(group.id)
+    } else {
+        state.fails_checks || state.is_held
+    };
+    is_out && (state.is_held || checks.is_certain(group.id))
+}
+
+/// Keeps the current failures of the group's checks from causing a hold. The group may become Up.
+pub(super) fn forget_falls(process: &dyn Process, group: &Group) {
+    batch(|| {
+        process.checks().write().checks().forget_falls(group.id);
+        process.report_change(
+            group.id,
+            "its health checks need no further hold",
+            Level::Debug,
+        );
+    });
 }

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::Scene;
+use super::{Scene, settings};
 use crate::support::client::{self, StreamEnd};
 use crate::support::{HealthServer, eventually};
 
@@ -132,6 +132,104 @@ fn a_server_that_is_enabled_while_it_fails_comes_back_when_it_passes() {
     scene.wait_status("main", "Draining");
     scene.command("enable main");
     assert_eq!(scene.of_group("main", "status"), "Draining");
+    scene.start_server("a");
+    scene.wait_status("main", "Up");
+}
+
+const MANUAL: &str =
+    "interval = 0.3, timeout = 0.3, fall = 2, rise = 'manual', fall_action = 'Disabled'";
+
+/// Serves a client, kills the proxy, and starts it again while `server` is stopped.
+fn restarted_without(server: &str, text: &str) -> Scene {
+    let mut scene = Scene::start(text);
+    eventually("both passes are saved", || {
+        let saved = std::fs::read_to_string(scene.proxy.state().health_path());
+        saved.is_ok_and(|it| it.matches("passing").count() == 2)
+    });
+    assert_eq!(scene.ask(0, 5280), "a");
+    scene = scene.restart(text); // saves the stick
+    scene.proxy.kill9();
+    scene.stop_server(server);
+    scene.proxy = scene.proxy.start_again(&settings(&scene.block, text));
+    scene
+}
+
+fn assert_main_stays_out(scene: &mut Scene) {
+    eventually("the spare serves", || {
+        client::ask(scene.block.client(1), scene.block.listener(5280)).is_ok_and(|it| it == "b")
+    });
+    scene.start_server("a");
+    eventually("it is held", || {
+        scene.warnings().contains("stays out until tcpffee enable")
+    });
+    assert_eq!(scene.ask(2, 5280), "b");
+    scene.command("enable main");
+    scene.wait_status("main", "Up");
+}
+
+#[test]
+fn a_primary_that_fails_during_a_restart_is_held_once_the_spare_has_served() {
+    for service in [
+        "",
+        "sticky = false",
+        "key = 'everybody'",
+        "key = 'everybody'\nfailback = true",
+    ] {
+        let mut scene = restarted_without("a", &file(service, MANUAL));
+        scene.wait_status("main", "Disabled");
+        assert_main_stays_out(&mut scene);
+    }
+}
+
+#[test]
+fn a_failure_during_a_restart_is_remembered_through_further_restarts_and_upgrades() {
+    let text = file("", MANUAL);
+    let mut scene = restarted_without("a", &text);
+    scene.wait_status("main", "Disabled");
+    scene = scene.restart(&text);
+    scene.proxy.upgrade();
+    assert_main_stays_out(&mut scene);
+}
+
+#[test]
+fn a_primary_is_held_if_the_spare_has_served_before_the_verdict() {
+    let text = file("", &MANUAL.replace("fall = 2", "fall = 1000"));
+    assert_main_stays_out(&mut restarted_without("a", &text));
+}
+
+#[test]
+fn a_primary_that_only_boots_later_than_the_proxy_comes_up_by_itself() {
+    for service in ["", "key = 'everybody'\nfailback = true"] {
+        let mut scene = restarted_without("a", &file(service, MANUAL));
+        scene.wait_status("main", "Disabled");
+        scene.start_server("a");
+        scene.wait_status("main", "Up");
+        assert_eq!(scene.ask(1, 5280), "a");
+    }
+}
+
+#[test]
+fn a_standby_that_boots_late_is_not_held_although_the_primary_serves() {
+    for text in [
+        file("", MANUAL),
+        file("key = 'everybody'", MANUAL).replace(", backup = true", ""),
+    ] {
+        let mut scene = restarted_without("b", &text);
+        scene.wait_status("spare", "Disabled");
+        assert_eq!(scene.ask(0, 5280), "a");
+        scene.start_server("b");
+        scene.wait_status("spare", "Up");
+    }
+}
+
+#[test]
+fn a_failing_server_that_was_enabled_is_not_held_again_after_a_restart() {
+    let text = file("", MANUAL);
+    let mut scene = restarted_without("a", &text);
+    scene.wait_status("main", "Disabled");
+    scene.command("enable main");
+    scene = scene.restart(&text);
+    assert_eq!(scene.ask(1, 5280), "b");
     scene.start_server("a");
     scene.wait_status("main", "Up");
 }

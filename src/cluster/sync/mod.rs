@@ -8,7 +8,6 @@
 //! code. Its decisions are made in the submodules, and in the cluster's modules `orders`,
 //! `stick_ids` and `addresses`.
 
-mod missing_votes; // the fallback for a node that receives no health-check votes
 mod statement; // builds the operations that report this node's configuration
 mod statuses; // derives each group's status from the Raft log
 pub(super) mod thread; // the thread that runs the `Synchronizer` in the real process
@@ -24,9 +23,11 @@ use super::addresses::AddressSync;
 use super::link::GroupLink;
 use super::orders::OwnOrder;
 use super::stick_ids::OwnLabels;
-use crate::config::GroupId;
+use crate::config::{GroupId, ProcessSettings};
 use crate::groups::state::request_review;
 use crate::groups::{Group, GroupRegistry, HOLD_REASON, Status, StickId, override_reason};
+use crate::health::TableFacts;
+use crate::health::votes::SharedVotes;
 use crate::proxy::generation::Generation;
 use crate::stick_table::replicated::LogView;
 use crate::stick_table::replicated::capability::Capability;
@@ -67,6 +68,8 @@ pub(crate) struct Leadership<'a> {
     pub has_passed: &'a dyn Fn(Index) -> bool,
     /// Returns the groups that fail their health checks, or `None` while the results are unknown.
     pub failing: &'a dyn Fn() -> Option<FailingGroups>,
+    /// Asks another node that serves clients to lead the stick table.
+    pub resign: &'a dyn Fn(),
 }
 
 pub(crate) struct Synchronizer {
@@ -90,6 +93,9 @@ pub(crate) struct Synchronizer {
     config: Sending,
     service_keys: Sending,
     leading: Option<Leading>,
+    votes: SharedVotes,
+    /// Whether this node has already resigned for its current lack of health-check votes.
+    has_resigned: bool,
 }
 
 struct Leading {
@@ -99,7 +105,12 @@ struct Leading {
 }
 
 impl Synchronizer {
-    pub fn new(link: Arc<GroupLink>, registry: Arc<GroupRegistry>, is_upgrade: bool) -> Self {
+    pub fn new(
+        link: Arc<GroupLink>,
+        registry: Arc<GroupRegistry>,
+        votes: SharedVotes,
+        is_upgrade: bool,
+    ) -> Self {
         Synchronizer {
             link,
             registry,
@@ -114,6 +125,8 @@ impl Synchronizer {
             config: Sending::default(),
             service_keys: Sending::default(),
             leading: None,
+            votes,
+            has_resigned: false,
         }
     }
 
@@ -130,6 +143,10 @@ impl Synchronizer {
     /// Applies the Raft log to this node's groups, and proposes the parts of this node's state that
     /// the log lacks. Returns the changes that the proxy must log.
     pub fn step(&mut self, in_force: &dyn Fn() -> Arc<Generation>, now: Millis) -> Changes {
+        // Send no order or configuration again until the log that is read below has the previous ones.
+        // A repetition could overwrite a newer order, or the group ids that other nodes have adopted.
+        let may_send =
+            self.orders.is_applied(&self.link.node) & self.config.is_applied(&self.link.node);
         let (log, generation) = (self.link.log(), in_force());
         let mut changes = Changes::default();
         self.set_statuses(&log, &generation, &mut changes);
@@ -142,7 +159,7 @@ impl Synchronizer {
             node.set_stated(ops.is_empty());
             self.config.send(node, ops);
         } else {
-            self.state(&log, in_force, now, &mut changes);
+            self.state(&log, in_force, may_send, now, &mut changes);
         }
         changes
     }
@@ -162,7 +179,8 @@ impl Synchronizer {
             .map(|it| it.group)
             .collect();
         for group in generation.groups.iter() {
-            let fails = is_current && failing.contains(&group.stick_id);
+            let fails =
+                is_current && failing.contains(&group.stick_id) && !mutated!(IgnoresLoggedFailures);
             group.counters.set_fails_in_cluster(fails);
             let (status, reason) = if source == Source::Own {
                 group.counters.set_cluster_weight(0, false);
@@ -219,6 +237,7 @@ impl Synchronizer {
         &mut self,
         log: &LogView,
         in_force: &dyn Fn() -> Arc<Generation>,
+        may_send: bool,
         now: Millis,
         changes: &mut Changes,
     ) {
@@ -254,7 +273,9 @@ impl Synchronizer {
             for (new, ordered) in steps.changes {
                 changes.extend(set_order(&generation, new, ordered));
             }
-            self.orders.send(node, steps.ops);
+            if may_send {
+                self.orders.send(node, steps.ops);
+            }
             if steps.needs_saving {
                 link.wake_supervisor();
             }
@@ -264,9 +285,10 @@ impl Synchronizer {
         // one may have ended while this node was away.
         let has_order = |group: &Group| group.status_override.get().is_some();
         let has_current_orders = has_lease && orders.is_some();
-        if Capability::AppliedOrders.is_in(log.version)
-            || has_current_orders
-            || !generation.groups.iter().any(has_order)
+        if may_send
+            && (Capability::AppliedOrders.is_in(log.version)
+                || has_current_orders
+                || !generation.groups.iter().any(has_order))
         {
             let ops = statement::config(log, own, &generation);
             let labels = self.labels.unstated(log.version);
@@ -294,7 +316,26 @@ impl Synchronizer {
     /// Proposes the operations that only the leader makes, such as writing the groups' health
     /// statuses and unregistering members that have stopped responding. `leadership` is `None` if
     /// this node is not the leader.
-    pub fn lead(&mut self, leadership: Option<Leadership<'_>>, now: Millis) {
+    pub fn lead(
+        &mut self,
+        leadership: Option<Leadership<'_>>,
+        config: &ProcessSettings,
+        now: Millis,
+    ) {
+        let authority = self.votes.authority();
+        if let Some(leadership) = &leadership
+            && authority.must_resign()
+            && !self.has_resigned
+        {
+            (leadership.resign)();
+        }
+        self.has_resigned = authority.must_resign();
+        self.votes.set_table_facts(TableFacts {
+            needs_votes: self.node().has_lease() && !config.is_witness,
+            leads: leadership.is_some(),
+            has_resigned: self.has_resigned,
+            longest_election: config.raft_election_timeout.1,
+        });
         let Some(leadership) = leadership else {
             self.leading = None;
             return;
@@ -314,7 +355,9 @@ impl Synchronizer {
         // Write health statuses only if this node has registered its configuration in the log. This
         // excludes a witness, which runs no checks, and a node whose group ids may be wrong.
         let has_checks = agreed.registration_of(node.identity()).is_some();
-        let is_current = has_checks && now.since(leading.since) >= HEALTH_DELAY;
+        let is_current = has_checks
+            && authority.may_write_verdicts()
+            && now.since(leading.since) >= HEALTH_DELAY;
         let failing = is_current.then(leadership.failing).flatten();
         // A fence is a change that waits until every node has applied it or lost its lease. Find a
         // fence whose wait is over. Test only the newest and the oldest, because each test blocks

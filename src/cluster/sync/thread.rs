@@ -9,17 +9,15 @@ use std::time::Duration;
 use arc_swap::{ArcSwap, ArcSwapOption};
 use tcpffee_raft::bootstrap::{FormCluster, FormRequest, FormResult};
 use tcpffee_raft::core::{PeerProgress, Role};
-use tcpffee_raft::driver::{Conflict, Handle, Status, Trouble, boot_time};
+use tcpffee_raft::driver::{Conflict, Handle, Status, Trouble};
 use tcpffee_raft::ids::{Index, LogTime};
 
-use super::missing_votes::{Facts, Votes};
 use super::{FailingGroups, Leadership, Synchronizer};
 use crate::cluster::differences::{differences, different_expirations, different_keys};
 use crate::cluster::events::MemberChanges;
 use crate::cluster::form_command::lost_majority;
 use crate::cluster::peers::{NodeNames, PeerAddresses};
 use crate::groups::state::batch;
-use crate::health::votes::SharedVotes;
 use crate::proxy::{Statuses, View};
 use crate::stick_table::replicated::LogView;
 use crate::stick_table::replicated::agreed::Agreed;
@@ -111,7 +109,6 @@ pub(in crate::cluster) struct SyncThread {
     pub raft: Handle,
     /// The health checks' Raft group.
     pub checks_raft: Handle,
-    pub health_votes: SharedVotes,
     pub view: View,
     pub statuses: Arc<Statuses>,
     pub health_statuses: HealthStatuses,
@@ -125,14 +122,12 @@ impl SyncThread {
         *self.handle.thread() = Some(std::thread::current());
         let (clock, mut members) = (Clock::start(), MemberChanges::default());
         let (mut compared, mut addresses_at) = (None, None::<Millis>);
-        let mut votes = Votes::Current;
         while !self.is_stopping.load(Ordering::Acquire) {
             self.watched.alive();
             let status = self.raft.status();
             self.sync.node().set_rejection(rejection(&status));
             batch(|| self.step(clock.now()));
-            votes = self.watch_votes(votes, &status, clock.now());
-            self.lead(&status, votes, clock.now());
+            self.lead(&status, clock.now());
             self.record_differences(&mut compared);
             for line in members.since_last(&status.voters, &status.learners, &self.names) {
                 let text = format!("stick table: {line}");
@@ -168,8 +163,10 @@ impl SyncThread {
         }
     }
 
-    fn lead(&mut self, status: &Status, votes: Votes, now: Millis) {
-        if self.view.in_force().config.is_witness {
+    fn lead(&mut self, status: &Status, now: Millis) {
+        let config = &self.view.in_force().config;
+        let agreed = self.sync.node().replica().load_agreed();
+        if config.is_witness {
             for raft in [&self.raft, &self.checks_raft] {
                 if raft.status().role == Role::Leader {
                     raft.step_down();
@@ -180,56 +177,10 @@ impl SyncThread {
         let leadership = Leadership {
             silent_ms: &|node| status.members.iter().find(|it| it.id == node)?.silent_ms,
             has_passed: &|index| self.raft.fence(index),
-            failing: &|| {
-                votes
-                    .may_write_verdicts()
-                    .then(&self.health_statuses)
-                    .flatten()
-            },
+            failing: &self.health_statuses,
+            resign: &|| resign(&self.raft, status, &agreed, &self.names),
         };
-        self.sync.lead(leads.then_some(leadership), now);
-    }
-
-    fn watch_votes(&self, before: Votes, status: &Status, now: Millis) -> Votes {
-        let config = &self.view.in_force().config;
-        let facts = Facts {
-            has_lease: self.sync.node().has_lease(),
-            leads: status.role == Role::Leader,
-            longest_election: config.raft_election_timeout.1,
-        };
-        let votes = if config.is_witness || self.checks_raft.lease().until(boot_time()).is_some() {
-            before.with_lease(self.health_votes.are_outdated(), now)
-        } else {
-            before.next(facts, now)
-        };
-        if votes.uses_own_results() != before.uses_own_results() {
-            self.health_votes.set_missing(votes.uses_own_results());
-            if votes.uses_own_results() {
-                log::warn!(
-                    "this node does not get the votes on health checks; its own results can drain a group, but not disable or hold one"
-                );
-            } else {
-                log::info!("this node gets the votes on health checks again");
-            }
-        }
-        if votes != before && matches!(votes, Votes::Resigned(_)) {
-            self.resign(status);
-        }
-        votes
-    }
-
-    /// Transfers leadership of the stick table to the most up-to-date voter that responds and
-    /// serves clients. Raft's own choice could be a witness, which would hand leadership back.
-    fn resign(&self, status: &Status) {
-        let successor = registered(status, &self.sync.node().replica().peek_agreed())
-            .filter(|it| answers(it) && status.voters.contains(&it.id))
-            .max_by_key(|it| it.matched);
-        if let Some(successor) = successor
-            && self.raft.transfer_leadership(successor.id).is_ok()
-        {
-            let name = self.names.name(successor.id);
-            log::info!("{name} may have the votes, so this node asks it to lead the stick table");
-        }
+        self.sync.lead(leads.then_some(leadership), config, now);
     }
 
     fn lost_majority(&mut self) -> Option<String> {
@@ -287,6 +238,20 @@ impl SyncThread {
             let text = "this node's file matches the cluster's settings again";
             self.event_log.note(EventKind::Cluster, false, text);
         }
+    }
+}
+
+/// Transfers leadership of the stick table to the most up-to-date voter that responds and
+/// serves clients. Raft's own choice could be a witness, which would hand leadership back.
+fn resign(raft: &Handle, status: &Status, agreed: &Agreed, names: &NodeNames) {
+    let successor = registered(status, agreed)
+        .filter(|it| answers(it) && status.voters.contains(&it.id))
+        .max_by_key(|it| it.matched);
+    if let Some(successor) = successor
+        && raft.transfer_leadership(successor.id).is_ok()
+    {
+        let name = names.name(successor.id);
+        log::info!("{name} may have the votes, so this node asks it to lead the stick table");
     }
 }
 

@@ -10,20 +10,47 @@
 
 use super::{Check, CheckState, CheckedTarget, Checks};
 use crate::config::{GroupId, HealthCheck};
-use crate::groups::{Reply, Status};
+use crate::groups::{Reply, Status, StickId};
+use crate::health::authority::Source;
 use crate::health::probe::{Failure, NotRun, Outcome};
 use crate::util::clock::Millis;
 
-/// Marks a check with `rise = "manual"` that has gone from passing to failing. The mark stays until
-/// the group gets a hold, which keeps it out until `tcpffee enable`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Fall {
-    /// The failure is confirmed. Even if the check passes again, the group stays out until the
-    /// supervisor has given it a hold (which lasts until `tcpffee enable`).
-    Certain,
-    /// This cluster node has seen the failure, but has no health-check votes from other nodes to
-    /// confirm it. So the node's own network may be at fault.
-    Doubtful,
+/// How far a check with `rise = "manual"` has come on the way from a pass to its group's hold.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub(super) enum Watch {
+    /// The check has not passed since its group's last hold or `enable`, so a failure causes no
+    /// hold. The server may be a database replica, which must come into use when it is promoted.
+    Off,
+    Passed,
+    /// The check has passed and then failed, and the failure is not caused by this node's network.
+    Fallen,
+    /// The check passed before the process was restarted, but has not passed since.
+    PassedBeforeRestart,
+    /// The check passed before the process was restarted, and has been failing since.
+    FallenInRestart,
+    /// The check passed before the process was restarted, and has failed since, but fewer than `fall`
+    /// times. Only a standalone node has this state.
+    FailingSinceRestart,
+}
+
+impl Watch {
+    /// Returns whether the group stays out, even if the check passes again, until the supervisor
+    /// has decided on a hold.
+    pub fn keeps_out(self) -> bool {
+        matches!(self, Watch::Fallen | Watch::FallenInRestart)
+    }
+}
+
+/// A failure of a check with `rise = "manual"`, for which the supervisor may hold the group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Fall {
+    /// The server passed before a restart and has failed since, but fewer than `fall` times. New
+    /// clients already prefer a backup that has passed.
+    BeforeVerdict,
+    /// The server has failed across a restart. It may merely boot later than this machine.
+    InRestart,
+    /// The server has passed and then failed while tcpffee was running.
+    Seen,
 }
 
 /// Facts about a target's latest runs, used to tell a dead server from a fault of this node.
@@ -82,96 +109,134 @@ impl CheckedTarget {
 }
 
 impl Check {
-    /// Sets the state that decides the group's status, and returns whether it has changed.
-    ///
-    /// If a check with `rise = "manual"` becomes failing, this also marks the group to be kept out
-    /// until `tcpffee enable`. There are two exceptions:
-    ///
-    /// - The server has never passed. It may be a database replica, which must come into use when
-    ///   it is promoted.
-    /// - The server passes on this node. The cluster's health-check votes may then be outdated.
-    pub(super) fn set_verdict(&mut self, verdict: CheckState, is_alone: bool) -> bool {
-        if std::mem::replace(&mut self.verdict, verdict) == verdict {
-            return false;
-        }
-        let has_fallen = |it: &CheckedTarget| it.history.passed > 0 && it.failed.is_some();
-        let falls = verdict == CheckState::Failing
-            && self.definition.rises_manually()
-            && self.targets.iter().any(has_fallen);
-        if self.fall != Some(Fall::Certain) {
-            self.fall = falls.then_some(if is_alone {
-                Fall::Doubtful
-            } else {
-                Fall::Certain
-            });
-        }
-        true
+    fn passes(&self) -> bool {
+        self.verdict == CheckState::Passing
+            && self
+                .targets
+                .iter()
+                .all(|it| it.last_runs.passing_since.is_some())
     }
 }
 
 impl Checks {
-    /// Returns the groups that must now be kept out until `tcpffee enable`, because a check with
-    /// `rise = "manual"` has failed. Each comes with the status that it must keep.
-    pub fn falls(&self) -> Vec<(GroupId, Status)> {
-        let of_groups = self.groups.iter().filter_map(|(&id, group)| {
-            let is_due = |check: &&Check| {
-                check
-                    .fall
-                    .is_some_and(|it| it == Fall::Certain || self.is_certain(id))
+    /// Advances the [`Watch`] of each of the group's checks that has `rise = "manual"`.
+    pub(super) fn watch_falls(&mut self, id: GroupId) {
+        for at in 0..self.checks_of(id).len() {
+            let check = &self.checks_of(id)[at];
+            let is_failing = check.verdict == CheckState::Failing;
+            let next = match check.watch {
+                _ if !check.definition.rises_manually() => continue,
+                Watch::Off | Watch::PassedBeforeRestart if check.passes() => Watch::Passed,
+                Watch::Passed if is_failing && self.has_fallen(id, check) => Watch::Fallen,
+                Watch::PassedBeforeRestart | Watch::FailingSinceRestart
+                    if is_failing && self.has_fallen(id, check) =>
+                {
+                    Watch::FallenInRestart
+                }
+                Watch::PassedBeforeRestart
+                    if self.source == Source::Standalone && self.has_fallen(id, check) =>
+                {
+                    Watch::FailingSinceRestart
+                }
+                _ => continue,
             };
-            let worst = group
-                .checks
-                .iter()
-                .filter(is_due)
-                .map(Check::status_if_failing)
-                .max()?;
-            Some((id, worst))
+            self.is_unsaved |= check.watch == Watch::Off;
+            self.groups
+                .entry(id)
+                .and_modify(|it| it.checks[at].watch = next);
+        }
+    }
+
+    /// Returns whether a target of `check` that once passed has failed its last run on this node,
+    /// and this node's network is not to blame.
+    fn has_fallen(&self, group: GroupId, check: &Check) -> bool {
+        let has_passed =
+            |it: &&CheckedTarget| it.history.passed > 0 || check.watch != Watch::Passed;
+        let mut failed = check
+            .targets
+            .iter()
+            .filter(has_passed)
+            .filter(|it| it.failed.is_some());
+        failed.any(|it| match self.source {
+            Source::Restored => false,
+            // After an outage of the network, the first votes report failures that are already over.
+            Source::Votes(since) if it.last_runs.failed_at < since => self.has_other_passed(group),
+            _ => self.is_certain(group),
+        })
+    }
+
+    /// Returns whether another group's server kept passing while this group's server failed.
+    fn has_other_passed(&self, group: GroupId) -> bool {
+        let own = || self.checks_of(group).iter().flat_map(|it| &it.targets);
+        let mut others = self.targets().filter(|(id, ..)| *id != group);
+        others.any(|(.., other)| own().any(|it| other.passed_during_failure_of(it)))
+    }
+
+    /// Returns the groups that a check with `rise = "manual"` may keep out until `tcpffee enable`.
+    /// Each comes with the kind of the failure, and with the status that a hold would have.
+    pub fn falls(&mut self) -> Vec<(GroupId, Fall, Status)> {
+        let ids = Vec::from_iter(self.groups.keys().copied());
+        let of_groups = ids.into_iter().filter_map(|id| {
+            self.watch_falls(id);
+            let falls = self.checks_of(id).iter().filter_map(|check| {
+                let fall = match check.watch {
+                    Watch::Fallen => Fall::Seen,
+                    Watch::FallenInRestart => Fall::InRestart,
+                    Watch::FailingSinceRestart => Fall::BeforeVerdict,
+                    _ => return None,
+                };
+                Some((id, fall, check.status_if_failing()))
+            });
+            falls.max()
         });
         of_groups.collect()
     }
 
-    /// Removes the group from the result of [`Checks::falls`]. Call this once the group has its
-    /// hold, which keeps it out until `tcpffee enable`.
-    pub fn clear_pending_hold(&mut self, group: GroupId) {
-        if let Some(group) = self.groups.get_mut(&group) {
-            group.checks.iter_mut().for_each(|it| it.fall = None);
-            group.update_status();
-        }
+    /// Returns whether the group's checks that have failed across a restart all pass again.
+    pub fn has_recovered(&self, id: GroupId) -> bool {
+        self.checks_of(id).iter().all(|it| match it.watch {
+            Watch::FallenInRestart => it.verdict == CheckState::Passing,
+            Watch::FailingSinceRestart => it.passes(),
+            watch => watch != Watch::Fallen,
+        })
     }
 
-    /// Forgets the failures of checks with `rise = "manual"` that only this node has seen, so that
-    /// they keep no group out permanently. Call this when the cluster's health-check votes apply
-    /// again.
-    pub(super) fn cancel_unconfirmed_holds(&mut self) {
-        for check in self.groups.values_mut().flat_map(|it| &mut it.checks) {
-            check.fall.take_if(|it| *it == Fall::Doubtful);
+    /// Forgets the current failures of the group's checks with `rise = "manual"`, because the group
+    /// has its hold or needs none. Only a failure after the next pass causes another hold.
+    pub fn forget_falls(&mut self, id: GroupId) {
+        if let Some(group) = self.groups.get_mut(&id) {
+            for check in &mut group.checks {
+                if check.watch != Watch::Passed
+                    || check.verdict == CheckState::Failing
+                    || check.state() == CheckState::Failing
+                {
+                    self.is_unsaved |=
+                        std::mem::replace(&mut check.watch, Watch::Off) != Watch::Off;
+                }
+            }
+            group.update_status();
         }
+        self.watch_falls(id);
     }
 
     /// Returns whether this node may trust that the group's checks fail because of the server, and
     /// not because of this node's own network.
-    ///
-    /// - True on a standalone node, and while the cluster's health-check votes apply.
-    /// - False on a node that is in the cluster but receives no health-check votes.
-    /// - On a node that serves without a leader: true only if another group's server kept passing
-    ///   while this group's server failed.
     pub fn is_certain(&self, group: GroupId) -> bool {
-        if self.replaces_votes() {
-            return false; // without health-check votes, other nodes may still reach the server
+        match self.source {
+            Source::Standalone | Source::Restored | Source::Votes(_) => true,
+            Source::Substitute => false, // other nodes may still reach the server
+            Source::Alone => self.has_other_passed(group),
         }
-        let own = || self.checks_of(group).iter().flat_map(|it| &it.targets);
-        let mut others = self.targets().filter(|(id, ..)| *id != group);
-        !self.is_alone
-            || others.any(|(.., other)| own().any(|it| other.passed_during_failure_of(it)))
     }
 
-    /// Returns whether this cluster node may be cut off from the network: it uses only its own
-    /// results, and no target has passed its last run.
-    pub fn may_be_cut_off(&self) -> bool {
+    /// Returns the result of [`Checks::statuses`] for all nodes to adopt. Returns `None` if this node
+    /// may be cut off from the servers: it uses its own results, and no target has passed its last run.
+    pub fn verdicts_for_cluster(&self) -> Option<Vec<(StickId, Status, String)>> {
         let mut last_runs = self.targets().map(|(.., it)| &it.last_runs).peekable();
-        self.is_alone
+        let may_be_cut_off = self.source.is_unconfirmed()
             && last_runs.peek().is_some()
-            && last_runs.all(|it| it.passing_since.is_none())
+            && last_runs.all(|it| it.passing_since.is_none());
+        (!may_be_cut_off).then(|| self.statuses())
     }
 
     /// Returns whether the last run of `check` has failed for the group, or any failing check keeps

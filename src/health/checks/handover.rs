@@ -5,9 +5,10 @@ use std::collections::{BTreeMap, HashMap};
 
 use serde::{Deserialize, Serialize};
 
-use super::falls::Fall;
+use super::falls::Watch;
 use super::{Check, Checks};
 use crate::groups::{FirstCheck, StickId};
+use crate::health::authority::Source;
 use crate::health::history::TargetHistory;
 use crate::health::streak::{CheckState, Streak};
 use crate::util::histogram::Buckets;
@@ -27,11 +28,11 @@ struct HandedCheck {
     id: u64,
     verdict: CheckState,
     votes: String,
-    /// Whether this check has `rise = "manual"` and has failed, but the group has not yet been set
-    /// to stay out until `tcpffee enable` ([`Fall::Certain`]). The new process must do that,
-    /// because the old process does not during the hand-over.
+    /// Whether `watch` is [`Watch::Fallen`]. Version 0.3.0 sends and reads only this field.
     #[serde(default)]
     awaits_hold: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    watch: Option<Watch>,
     targets: BTreeMap<String, HandedTarget>,
 }
 
@@ -46,7 +47,9 @@ struct HandedTarget {
 }
 
 impl Checks {
-    pub fn hand_over(&self) -> HandedChecks {
+    pub fn hand_over(&mut self) -> HandedChecks {
+        // Confirm all falls now, because the times of the last runs are not handed over.
+        self.falls();
         let checks = self.groups.values().flat_map(|group| {
             group
                 .checks
@@ -59,7 +62,7 @@ impl Checks {
             .map(|(name, times)| (name.to_owned(), times.buckets()));
         HandedChecks {
             checks: checks.collect(),
-            follows_votes: self.follows_votes,
+            follows_votes: !self.source.is_own(),
             durations: durations.into(),
         }
     }
@@ -80,7 +83,9 @@ impl Checks {
                 times.add(before.counts.iter().copied(), before.sum_us);
             }
         }
-        self.follows_votes = handed.follows_votes;
+        if handed.follows_votes {
+            self.source = Source::Restored;
+        }
         self.update_all();
     }
 }
@@ -102,15 +107,22 @@ impl Check {
             id: self.id.0,
             verdict: self.verdict,
             votes: self.votes.clone(),
-            awaits_hold: self.fall == Some(Fall::Certain),
+            awaits_hold: self.watch == Watch::Fallen,
+            watch: self.definition.rises_manually().then_some(self.watch),
             targets: targets.collect(),
         }
     }
 
     fn take_over(&mut self, mut handed: HandedCheck) {
         (self.verdict, self.votes) = (handed.verdict, handed.votes);
-        self.fall =
-            (handed.awaits_hold && self.definition.rises_manually()).then_some(Fall::Certain);
+        let has_passed = handed.targets.values().any(|it| it.history.passed > 0);
+        self.watch = match handed.watch {
+            _ if !self.definition.rises_manually() || mutated!(ForgetsFallsInUpgrade) => Watch::Off,
+            Some(watch) => watch,
+            None if handed.awaits_hold => Watch::Fallen,
+            None if has_passed && self.verdict == CheckState::Passing => Watch::Passed,
+            None => Watch::Off,
+        };
         for target in &mut self.targets {
             if let Some(handed) = handed.targets.remove(&target.target.to_string()) {
                 target.streak = Streak::restored(handed.state, handed.against, &self.definition);

@@ -14,11 +14,11 @@
 mod falls; // finds failed checks with `rise = "manual"`, and servers that are dead
 mod first_results; // tracks whether a server has passed its first check
 mod handover; // passes the checks' state to the new process at an upgrade
-mod own_verdicts; // switches between the cluster's health-check votes and this node's results
 mod reload; // builds the checks of a new configuration, keeping existing states
 mod shared; // the locks through which threads share the checks
 #[cfg(test)]
 mod tests;
+mod verdicts; // takes the verdicts from the cluster's votes or from this node's results
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::IpAddr;
@@ -32,16 +32,17 @@ use crate::config::{FallAction, GroupId, HealthCheck, TargetAddr};
 use crate::groups::{FailedChecks, FirstCheck, SharedStatus, Status, StickId, TargetState};
 use crate::util::clock::Millis;
 
+use super::authority::Source;
 use super::check_id::{CheckId, CheckKey};
 use super::history::{Durations, TargetHistory};
 use super::probe::{Outcome, Probe};
 use super::save::SavedState;
 use super::streak::{CheckState, Streak};
-use super::votes::VoteState;
 
-use falls::{Fall, LastRuns};
+pub(crate) use falls::Fall;
+use falls::{LastRuns, Watch};
 pub use handover::HandedChecks;
-pub(super) use shared::{SharedChecks, Writer};
+pub(crate) use shared::{SharedChecks, Writer};
 
 /// A callback that runs after a target or check has changed its state and the group's status has
 /// been updated. Its arguments are the group, the reason for the change, and the log level.
@@ -50,7 +51,7 @@ pub type OnChange = Arc<dyn Fn(GroupId, &str, Level) + Send + Sync>;
 /// Identifies one target of one check. The target gets a new key if the check or the target's
 /// address changes. Keys are never reused within a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(super) struct TargetKey(u64);
+pub(crate) struct TargetKey(u64);
 
 impl TargetKey {
     #[cfg(test)]
@@ -61,17 +62,15 @@ impl TargetKey {
 
 /// The states of all health checks of the running configuration.
 #[derive(Debug, Default)]
-pub(super) struct Checks {
+pub(crate) struct Checks {
     groups: BTreeMap<GroupId, CheckedGroup>,
     positions: HashMap<TargetKey, Position>,
     /// The number of the most recently assigned `TargetKey`.
     last_key: u64,
-    /// Whether the vote thread sets the groups' statuses, normally from the cluster's health-check
-    /// votes. If false, each new result on this node updates the status directly.
-    follows_votes: bool,
-    /// Whether this node belongs to a cluster, but currently sets its groups' statuses from its own
-    /// results.
-    is_alone: bool,
+    /// The results from which the current verdicts were taken.
+    source: Source,
+    /// Whether the result of [`Checks::saved`] has changed since the last save.
+    pub is_unsaved: bool,
     pub cluster_ids: ClusterIds,
     /// The durations of all checks since the start, including checks that have been removed.
     pub durations: Durations,
@@ -80,7 +79,7 @@ pub(super) struct Checks {
 /// Maps a group's configured id to the stick id that identifies the group in the cluster's
 /// health-check votes. It contains only groups for which the two ids differ.
 #[derive(Clone, Debug, Default)]
-pub(super) struct ClusterIds(pub HashMap<GroupId, StickId>);
+pub(crate) struct ClusterIds(pub HashMap<GroupId, StickId>);
 
 impl ClusterIds {
     fn of(&self, group: GroupId) -> StickId {
@@ -118,7 +117,7 @@ struct CheckedGroup {
 
 /// The state of one health check of one group.
 #[derive(Debug)]
-pub(super) struct Check {
+pub(crate) struct Check {
     pub id: CheckId,
     pub definition: Arc<HealthCheck>,
     /// The state that decides the group's status: the state that the cluster has agreed on, or else
@@ -127,13 +126,13 @@ pub(super) struct Check {
     /// Text that lists the nodes on which the check is failing and passing, if the cluster has
     /// agreed that it is failing. Otherwise empty.
     votes: String,
-    fall: Option<Fall>,
+    watch: Watch,
     pub targets: Vec<CheckedTarget>,
 }
 
 /// The state of one address that a health check runs against.
 #[derive(Debug)]
-pub(super) struct CheckedTarget {
+pub(crate) struct CheckedTarget {
     pub key: TargetKey,
     pub target: TargetAddr,
     /// The portmap targets that this checked address stands for. A client's failed connect to any
@@ -160,7 +159,7 @@ pub(super) struct CheckedTarget {
 
 /// A change of a target, or of a whole check, between passing and failing.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct StateChange {
+pub(crate) struct StateChange {
     pub group: GroupId,
     pub state: CheckState,
     /// The message that explains the change in the log.
@@ -180,7 +179,7 @@ impl StateChange {
 
 /// The occasion on which [`Checks::saved`] collects the states, which decides what is saved.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum SaveMode {
+pub(crate) enum SaveMode {
     /// The process is stopping. The counts of results in a row are saved too, so that the next
     /// process can continue them.
     Stop,
@@ -200,6 +199,21 @@ impl Checks {
         now: Millis,
     ) -> Option<StateChange> {
         let position = *self.positions.get(&key)?;
+        // Look for a fall before the result too, because a pass erases the evidence of the failure.
+        self.watch_falls(position.group);
+        let change = self.count_result(position, outcome, took, now);
+        self.is_unsaved |= change.is_some();
+        self.watch_falls(position.group);
+        change
+    }
+
+    fn count_result(
+        &mut self,
+        position: Position,
+        outcome: &Outcome,
+        took: Duration,
+        now: Millis,
+    ) -> Option<StateChange> {
         let group = self.groups.get_mut(&position.group)?;
         if group.checks[position.check].targets[position.target].observe(outcome, now - took) {
             group.update_observations();
@@ -234,51 +248,13 @@ impl Checks {
             state,
             reason: target.reason.clone(),
         };
-        if !self.follows_votes {
-            check.set_verdict(check.state(), self.is_alone);
+        if self.source.is_own() {
+            check.verdict = check.state();
         }
         // Update the status even if the check's overall state is unchanged, because the reason may
         // now name another target.
         group.update_status();
         Some(change)
-    }
-
-    /// Sets each check to passing or failing as the cluster's nodes have agreed, and updates the
-    /// groups' statuses. Returns the changes.
-    pub fn apply_votes(&mut self, votes: &VoteState) -> Vec<StateChange> {
-        let mut changes = Vec::new();
-        for (&id, group) in &mut self.groups {
-            let mut has_news = false;
-            for check in &mut group.checks {
-                let key = self.cluster_ids.key(id, check);
-                let Some(verdict) = votes.verdict(key) else {
-                    continue;
-                };
-                let has_changed = check.set_verdict(verdict, false);
-                if !has_changed && verdict == CheckState::Passing {
-                    continue;
-                }
-
-                let summary = votes.summary(key);
-                if has_changed {
-                    let (title, state) = (check.definition.title(), verdict.as_str());
-                    changes.push(StateChange {
-                        group: id,
-                        state: verdict,
-                        reason: format!("health check {title} is {state} by vote: {summary}"),
-                    });
-                }
-                check.votes = match verdict {
-                    CheckState::Failing => summary,
-                    CheckState::Passing => String::new(),
-                };
-                has_news = true;
-            }
-            if has_news {
-                group.update_status();
-            }
-        }
-        changes
     }
 
     /// Returns the state of every check according to this node's own results.
@@ -308,16 +284,23 @@ impl Checks {
         let mut saved = Vec::new();
         for group in self.groups.values() {
             for check in &group.checks {
-                saved.extend(check.targets.iter().map(|target| SavedState {
-                    group: group.stick_id,
-                    check: check.id,
-                    target: target.target.clone(),
-                    state: target.streak.state,
-                    run: match mode {
-                        SaveMode::Stop => target.streak.against,
-                        SaveMode::Running => 0,
-                    },
-                }));
+                for target in &check.targets {
+                    let Streak { state, against } = target.streak;
+                    let line = |state| SavedState {
+                        group: group.stick_id,
+                        check: check.id,
+                        target: target.target.clone(),
+                        state,
+                        run: if mode == SaveMode::Stop { against } else { 0 },
+                    };
+                    let is_passing = if check.definition.rises_manually() {
+                        check.watch != Watch::Off
+                    } else {
+                        state == CheckState::Passing
+                    };
+                    saved.extend(is_passing.then(|| line(CheckState::Passing)));
+                    saved.extend((state == CheckState::Failing).then(|| line(state)));
+                }
             }
         }
         saved
@@ -390,9 +373,8 @@ impl CheckedGroup {
     /// created by `discover` is at least Draining once DNS no longer returns its address.
     fn update_status(&self) {
         let checks = self.checks.iter();
-        let failing = checks.filter(|check| {
-            check.verdict == CheckState::Failing || check.fall == Some(Fall::Certain)
-        });
+        let failing =
+            checks.filter(|check| check.verdict == CheckState::Failing || check.watch.keeps_out());
         let mut worst: (Status, Option<&Check>) = (Status::Up, None);
         // If several failing checks are equally severe, the first check provides the reason.
         for check in failing {

@@ -12,7 +12,9 @@ use crate::health::probe::Probe;
 use crate::health::save::SavedState;
 use crate::health::streak::{CheckState, Streak};
 
-use super::{Check, CheckedGroup, CheckedTarget, Checks, Position, TargetKey, times_in_a_row};
+use super::{
+    Check, CheckedGroup, CheckedTarget, Checks, Position, TargetKey, Watch, times_in_a_row,
+};
 
 /// The check of the previous configuration, if any, that corresponds to a check of the new
 /// configuration.
@@ -31,8 +33,7 @@ impl Checks {
     pub fn for_plan(&self, plan: &Plan) -> Checks {
         let mut next = Checks {
             last_key: self.last_key,
-            follows_votes: self.follows_votes,
-            is_alone: self.is_alone,
+            source: self.source,
             cluster_ids: plan.cluster_ids.clone(),
             durations: self.durations.clone(),
             ..Checks::default()
@@ -75,10 +76,10 @@ impl Checks {
             definition: Arc::clone(&planned.definition),
             verdict,
             votes,
-            fall: previous
+            watch: previous
                 .check()
-                .and_then(|it| it.fall)
-                .filter(|_| planned.definition.rises_manually()),
+                .filter(|_| planned.definition.rises_manually())
+                .map_or(Watch::Off, |it| it.watch),
             targets,
         }
     }
@@ -182,6 +183,8 @@ impl Checks {
                     target.title(definition),
                     times_in_a_row(definition.successes_needed())
                 );
+            } else if definition.rises_manually() && !mutated!(ForgetsPassesInRestart) {
+                check.watch = Watch::PassedBeforeRestart;
             }
         }
         self.update_all();
@@ -192,7 +195,7 @@ impl Checks {
     /// the cluster's health-check votes apply.
     pub(super) fn update_all(&mut self) {
         for group in self.groups.values_mut() {
-            if !self.follows_votes {
+            if self.source.is_own() {
                 for check in &mut group.checks {
                     check.verdict = check.state();
                 }

@@ -12,7 +12,7 @@ use crate::util::locks::Lock;
 
 /// The health checks, with an additional lock that a thread must hold to change them.
 #[derive(Debug, Default)]
-pub(in crate::health) struct SharedChecks {
+pub(crate) struct SharedChecks {
     /// The lock that a thread holds while it changes the checks. Always take it before `checks`,
     /// never after.
     writer: Mutex<()>,
@@ -21,7 +21,7 @@ pub(in crate::health) struct SharedChecks {
 
 /// A guard that grants the exclusive right to change the checks, until it is dropped.
 #[derive(Debug)]
-pub(in crate::health) struct Writer<'a> {
+pub(crate) struct Writer<'a> {
     shared: &'a SharedChecks,
     _lock: MutexGuard<'a, ()>,
 }

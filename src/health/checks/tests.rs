@@ -9,6 +9,7 @@ use crate::config::{ProcessSettings, TargetAddr, valid};
 use crate::health::descriptors;
 use crate::health::plan::Plan;
 use crate::health::probe::Failure;
+use crate::health::votes::VoteState;
 
 /// Builds a configuration from pairs of a group id and additional TOML lines for that group.
 fn groups(groups: &[(u32, &str)]) -> ProcessSettings {
@@ -538,7 +539,7 @@ impl Manual {
                 .checks
                 .note(key, &outcome, Duration::from_millis(1), self.1);
         }
-        Vec::from_iter(self.0.checks.falls().iter().map(|(group, _)| group.0))
+        Vec::from_iter(self.0.checks.falls().iter().map(|(group, ..)| group.0))
     }
 }
 
@@ -550,7 +551,7 @@ fn only_a_server_that_has_passed_falls_and_it_stays_out_until_it_has_its_hold() 
         [1, 2].map(|it| manual.0.status(it)),
         [Status::Draining, Status::Up]
     );
-    manual.0.checks.clear_pending_hold(GroupId(1));
+    manual.0.checks.forget_falls(GroupId(1));
     assert_eq!(
         manual.0.status(1),
         Status::Up,
@@ -570,10 +571,42 @@ fn a_node_that_is_alone_holds_a_group_only_if_it_reaches_another_server_meanwhil
     ] {
         let mut manual = Manual::start();
         manual.play("1+ 2+");
-        manual.0.checks.follow_votes();
-        manual.0.checks.decide_alone();
+        manual.0.checks.follow(Source::Alone, &VoteState::default());
         assert_eq!(manual.play(results), held, "{results}");
-        manual.0.checks.follow_votes();
-        assert_eq!(manual.0.checks.falls(), [], "the cluster decides again");
+        manual
+            .0
+            .checks
+            .follow(Source::Votes(manual.1), &VoteState::default());
+        assert_eq!(
+            manual.0.checks.falls().len(),
+            held.len(),
+            "the votes confirm no earlier failure"
+        );
     }
+}
+
+#[test]
+fn a_failure_that_a_lone_node_has_found_causes_a_hold_after_an_upgrade() {
+    for (before, after) in [("1- 2+", "1+"), ("1- 2-", "1- 2+ 1-")] {
+        let [mut old, mut new] = [Manual::start(), Manual::start()];
+        old.0.checks.follow(Source::Alone, &VoteState::default());
+        old.play(&format!("1+ 2+ {before}"));
+        let message = serde_json::to_string(&old.0.checks.hand_over()).unwrap();
+        new.0
+            .checks
+            .take_over(serde_json::from_str(&message).unwrap());
+        new.0.checks.follow(Source::Alone, &VoteState::default());
+        assert_eq!(new.play(after), [1], "{before}");
+    }
+}
+
+#[test]
+fn a_primary_stays_watched_through_an_upgrade_from_a_version_without_that_field() {
+    let [mut old, mut new] = [Manual::start(), Manual::start()];
+    old.play("1+ 2-");
+    let message = serde_json::to_string(&old.0.checks.hand_over()).unwrap();
+    new.0
+        .checks
+        .take_over(serde_json::from_str(&message.replace("watch", "unknown")).unwrap());
+    assert_eq!(new.play("1- 2-"), [1]);
 }

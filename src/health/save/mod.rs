@@ -12,6 +12,9 @@
 //! bytes before it. `group` is the group's id in the stick table, which stays the same when the
 //! configuration renumbers the group. `run` is the number of results in a row that contradict the
 //! state. The file contains no times.
+//!
+//! A check with `rise = "manual"` has `passing` lines only if it has passed since its group's last
+//! hold. If a target of such a check is failing, its `failing` line follows, and applies.
 
 mod saver; // the thread that writes the file
 #[cfg(test)]
@@ -42,7 +45,7 @@ const MAX_FILE_BYTES: u64 = 64 * 1024 * 1024;
 
 /// The saved state of one target of one health check.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct SavedState {
+pub(crate) struct SavedState {
     /// The group's id in the stick table.
     pub group: StickId,
     pub check: CheckId,

@@ -12,10 +12,8 @@
 //! the live nodes that have the check vote for the change.
 //!
 //! On each node, a vote thread keeps proposing the node's results until the log has them, and
-//! applies new verdicts to the node's checks. Without a leader, the last verdicts stay in force
-//! until the node begins to serve without a leader or stops waiting for votes
-//! (`cluster/sync/missing_votes.rs`). From then on the node uses its own results
-//! (`checks/own_verdicts.rs`).
+//! applies new verdicts to the node's checks. `health/authority.rs` decides when the node uses its
+//! own results instead.
 //!
 //! The cluster starts the Raft group with [`machine`] and [`VERSION`], and passes [`HealthVotes`]
 //! to the health checks in [`Dependencies`](super::Dependencies).
@@ -30,7 +28,8 @@ mod offer; // reports whether a node can serve clients, encoded as health-check 
 mod proposal; // sends proposals, one at a time
 mod shared; // the data about health-check votes that a node's threads share
 mod state; // stores the health-check votes, and computes the majority
-mod voter; // the thread that reports this node's check states and applies the agreed states
+mod thread; // runs the voter with the real Raft group
+mod voter; // reports this node's check states and applies the agreed states
 
 #[cfg(test)]
 mod tests;
@@ -39,7 +38,9 @@ pub use command::VERSION;
 pub use machine::machine;
 pub use shared::SharedVotes;
 pub use state::{Vote, VoteState};
-pub use voter::HealthVotes;
+pub use thread::HealthVotes;
 
 pub(crate) use offer::{Offer, Offers};
-pub(super) use voter::VoteThread;
+pub(super) use thread::VoteThread;
+#[cfg(test)]
+pub(crate) use voter::{VoteLog, Voter};

@@ -1,17 +1,19 @@
 //! Sends proposals to the Raft log of the health-check votes, one at a time. The next proposal
 //! waits until this node has applied the previous proposal, or the previous proposal has failed.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
-use crossbeam_channel::{Receiver, Sender, unbounded};
-use tcpffee_raft::driver::{Handle, boot_time};
+use crossbeam_channel::{Receiver, bounded};
 use tcpffee_raft::ids::Index;
 use tcpffee_raft::proposals::ProposalError;
 
 use super::codec;
-use super::command::{Command, Reply, ReplyStatus, VERSION};
+use super::command::{Command, Reply, ReplyStatus};
+use super::shared::SharedVotes;
 use super::state::VoteState;
+use super::voter::VoteLog;
+use crate::util::clock::Millis;
 
 /// How long to wait for this node to apply a proposal that the leader has confirmed, before sending
 /// the next proposal anyway.
@@ -23,68 +25,61 @@ const RETRY: Duration = Duration::from_millis(500);
 const RETRY_REJECTED: Duration = Duration::from_secs(10);
 
 /// The encoded reply to a proposal, or the reason why there is no reply.
-pub(super) type ProposalResult = Result<Bytes, ProposalError>;
+type ProposalResult = Result<Bytes, ProposalError>;
 
 /// Sends proposals of one kind, one at a time.
 pub(super) struct Proposer {
     progress: Progress,
     /// How long to wait for the reply to a proposal.
     timeout: Duration,
-    sender: Sender<ProposalResult>,
-    results: Receiver<ProposalResult>,
 }
 
 enum Progress {
     /// No proposal is pending. The next proposal may be sent at the time `from` or later.
-    Idle { from: Instant },
+    Idle { from: Millis },
     /// A proposal has been sent, and its reply has not arrived yet.
-    Sent,
+    Sent(Receiver<ProposalResult>),
     /// The leader has applied the proposal at `index`. The next proposal waits until this node has
     /// applied that entry too, but no longer than `until`.
-    Applied { index: Index, until: Instant },
+    Applied { index: Index, until: Millis },
 }
 
 impl Proposer {
-    pub fn new(timeout: Duration, now: Instant) -> Proposer {
-        let (sender, results) = unbounded();
-        Proposer {
-            progress: Progress::Idle { from: now },
-            timeout,
-            sender,
-            results,
-        }
-    }
-
-    /// Returns a receiver for the results of proposals. Pass each result to [`Proposer::finish`].
-    pub fn results(&self) -> Receiver<ProposalResult> {
-        self.results.clone()
+    pub fn new(timeout: Duration) -> Proposer {
+        let progress = Progress::Idle { from: Millis(0) };
+        Proposer { progress, timeout }
     }
 
     /// Returns whether the next proposal may be sent: `state` includes the effect of the previous
     /// proposal, or the wait after that proposal is over.
-    pub fn is_ready(&self, state: &VoteState, now: Instant) -> bool {
+    pub fn is_ready(&mut self, state: &VoteState, now: Millis) -> bool {
+        if let Progress::Sent(reply) = &self.progress
+            && let Ok(result) = reply.try_recv()
+        {
+            self.finish(result, now);
+        }
         match self.progress {
             Progress::Idle { from } => now >= from,
-            Progress::Sent => false,
+            Progress::Sent(_) => false,
             Progress::Applied { index, until } => state.index >= index || now >= until,
         }
     }
 
-    /// Proposes `command` to the Raft log. The result arrives through [`Proposer::results`].
-    pub fn send(&mut self, handle: &Handle, command: &Command) {
-        self.progress = Progress::Sent;
-        let deadline = boot_time().plus(self.timeout.as_millis() as u64);
-        let sender = self.sender.clone();
+    /// Proposes `command` to the Raft log. The result wakes the vote thread.
+    pub fn send(&mut self, log: &dyn VoteLog, shared: &SharedVotes, command: &Command) {
+        let ((sender, reply), shared) = (bounded(1), shared.clone());
+        self.progress = Progress::Sent(reply);
         let done = Box::new(move |result| {
             // Ignore the result: sending fails only if the vote thread has stopped.
             let _ = sender.send(result);
+            shared.wake();
         });
-        handle.propose(codec::encode_command(command), VERSION, deadline, done);
+        log.propose(codec::encode_command(command), self.timeout, done);
     }
 
     /// Handles the result of the pending proposal, which determines when the next proposal may be
     /// sent.
-    pub fn finish(&mut self, result: ProposalResult, now: Instant) {
+    fn finish(&mut self, result: ProposalResult, now: Millis) {
         let reply = match &result {
             Ok(bytes) => codec::decode_reply(bytes).ok(),
             Err(why) => {

@@ -1,7 +1,7 @@
 //! The data about health-check votes that the threads of a node share.
 
 use std::fmt;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
@@ -9,7 +9,9 @@ use crossbeam_channel::{Receiver, Sender, bounded};
 use tcpffee_raft::ids::{NodeId, Term};
 
 use crate::config::HealthCheck;
+use crate::health::authority::{Authority, TableFacts};
 use crate::health::check_id::CheckKey;
+use crate::health::checks::Checks;
 use crate::health::streak::CheckState;
 use crate::stick_table::replicated::node::SharedPhase;
 use crate::util::clock::Millis;
@@ -36,13 +38,9 @@ struct Shared {
     /// not the leader.
     leader_term: AtomicU64,
     phase: SharedPhase,
-    /// Whether this node has stopped waiting for health-check votes. It still receives the stick
-    /// table's Raft log, but has long received nothing from the separate Raft group for health
-    /// checks.
-    are_missing: AtomicBool,
-    /// Whether the health-check votes in the log would disable a group because of a check that
-    /// passes on this node. It is updated only while this node uses its own results.
-    are_outdated: AtomicBool,
+    table: Mutex<TableFacts>,
+    /// Whose check results count on this node. Only the vote thread changes the value.
+    authority: Mutex<Authority>,
     disagreements: Mutex<Disagreements>,
     offer: ArcSwap<Offer>,
     /// Wakes the vote thread. The channel holds at most one message, so repeated wake-ups are
@@ -67,8 +65,8 @@ impl SharedVotes {
             applied: ArcSwapOption::empty(),
             leader_term: AtomicU64::new(0),
             phase,
-            are_missing: AtomicBool::new(false),
-            are_outdated: AtomicBool::new(false),
+            table: Mutex::default(),
+            authority: Mutex::default(),
             disagreements: Mutex::default(),
             offer: ArcSwap::default(),
             wake,
@@ -98,16 +96,23 @@ impl SharedVotes {
         self.0.applied.load_full()
     }
 
-    /// Records that this node's checks now follow the health-check votes in `state`. Call this only
-    /// while holding the checks' write lock (`SharedChecks::write`).
-    pub(super) fn set_applied(&self, state: Arc<VoteState>) {
-        self.0.applied.store(Some(state));
+    /// Records whose results this node's checks now follow, and which health-check votes if any. Call
+    /// this only while holding the checks' write lock (`SharedChecks::write`).
+    pub(super) fn set_authority(&self, authority: Authority, applied: Option<Arc<VoteState>>) {
+        *self.0.authority.locked() = authority;
+        self.0.applied.store(applied);
     }
 
-    /// Records that this node's checks no longer follow the cluster's health-check votes, because
-    /// the node uses its own results.
-    pub(super) fn clear_applied(&self) {
-        self.0.applied.store(None);
+    pub(crate) fn authority(&self) -> Authority {
+        *self.0.authority.locked()
+    }
+
+    /// Gives the checks of a new configuration the current verdicts, because the cluster may already
+    /// have voted on checks that are new on this node.
+    pub(crate) fn apply_to(&self, checks: &mut Checks) {
+        if let Some(applied) = self.applied() {
+            checks.follow(self.authority().source, &applied);
+        }
     }
 
     /// Returns whether this node has no leader, and therefore uses its own check results instead of
@@ -116,28 +121,19 @@ impl SharedVotes {
         self.0.phase.get().decides_alone()
     }
 
-    pub(super) fn are_missing(&self) -> bool {
-        self.0.are_missing.load(Ordering::Acquire)
+    pub(super) fn table_facts(&self) -> TableFacts {
+        *self.0.table.locked()
     }
 
-    pub(crate) fn set_missing(&self, are_missing: bool) {
-        self.0.are_missing.store(are_missing, Ordering::Release);
-        self.wake();
-    }
-
-    /// Returns whether the health-check votes in the log would disable a group because of a check
-    /// that passes on this node. The value is updated only while this node uses its own results.
-    pub(crate) fn are_outdated(&self) -> bool {
-        self.0.are_outdated.load(Ordering::Acquire)
-    }
-
-    pub(super) fn set_outdated(&self, are_outdated: bool) {
-        self.0.are_outdated.store(are_outdated, Ordering::Release);
+    pub(crate) fn set_table_facts(&self, facts: TableFacts) {
+        if std::mem::replace(&mut *self.0.table.locked(), facts) != facts {
+            self.wake();
+        }
     }
 
     /// Returns the term in which this node leads the Raft group of the health-check votes, or
     /// `None` if it is not the leader.
-    pub(super) fn leader_term(&self) -> Option<Term> {
+    pub(crate) fn leader_term(&self) -> Option<Term> {
         match self.0.leader_term.load(Ordering::Acquire) {
             0 => None,
             term => Some(Term(term)),
@@ -169,7 +165,7 @@ impl SharedVotes {
         let _ = self.0.wake.try_send(());
     }
 
-    pub(super) fn woken(&self) -> Receiver<()> {
+    pub(crate) fn woken(&self) -> Receiver<()> {
         self.0.woken.clone()
     }
 

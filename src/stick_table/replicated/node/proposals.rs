@@ -79,7 +79,7 @@ pub(super) enum Purpose {
     /// state when the claim was sent.
     Claim(Use),
     /// An operation whose outcome is sent to the caller's [`Submission`].
-    Submission(Sender<Outcome>),
+    Submission(Sender<(Index, Outcome)>),
     /// An operation whose result is ignored. It is not repeated if it fails.
     Notice,
     /// An operation whose result is ignored, but which is repeated until the log has applied it.
@@ -89,7 +89,7 @@ pub(super) enum Purpose {
 /// A handle to operations that were proposed to the log, for finding out when the proposal has
 /// finished.
 #[derive(Debug)]
-pub struct Submission(Receiver<Outcome>);
+pub struct Submission(Receiver<(Index, Outcome)>);
 
 impl Submission {
     /// Returns whether the proposal has finished: the log has answered, or the proposal has failed.
@@ -102,12 +102,29 @@ impl Submission {
 /// here: the caller compares the log with the desired state each time, and so produces the
 /// operations again.
 #[derive(Debug, Default)]
-pub(crate) struct Sending(Option<Submission>);
+pub(crate) struct Sending {
+    batch: Option<Submission>,
+    /// The log index of the last batch, while [`Sending::is_applied`] waits for that index.
+    index: Option<Index>,
+}
 
 impl Sending {
     /// Returns whether the previous batch has finished, so that a new batch can be sent.
     pub fn is_free(&self) -> bool {
-        self.0.as_ref().is_none_or(Submission::is_done)
+        self.batch.as_ref().is_none_or(Submission::is_done)
+    }
+
+    /// Returns whether the previous batch has finished, and this node's replica shows its effect. The
+    /// leader's answer can arrive earlier. A node without a lease does not wait for its replica.
+    pub fn is_applied(&mut self, node: &Node) -> bool {
+        match self.batch.as_ref().map(|it| it.0.try_recv()) {
+            Some(Err(TryRecvError::Empty)) => return false,
+            Some(answer) => (self.batch, self.index) = (None, answer.ok().map(|it| it.0)),
+            None => {}
+        }
+        self.index
+            .take_if(|it| node.replica().applied() >= *it || !node.has_lease());
+        self.index.is_none()
     }
 
     /// Proposes as many of `ops` as fit into one batch. Does nothing if `ops` is empty, or the
@@ -119,7 +136,7 @@ impl Sending {
     pub(super) fn send_by(&mut self, proposer: &Proposer, mut ops: Vec<Op>) {
         if !ops.is_empty() && self.is_free() {
             ops.truncate(batch_length(ops.iter()));
-            self.0 = Some(proposer.submit_ops(ops));
+            self.batch = Some(proposer.submit_ops(ops));
         }
     }
 }
@@ -300,7 +317,7 @@ impl Proposer {
         let deadline = self.cx.runtime.running_time() + timeout;
         loop {
             match outcome.recv_timeout(POLL_INTERVAL) {
-                Ok(outcome) => return Some(outcome),
+                Ok((_, outcome)) => return Some(outcome),
                 Err(RecvTimeoutError::Timeout) if self.cx.runtime.running_time() < deadline => {}
                 Err(_) => return None,
             }
@@ -349,7 +366,7 @@ impl Node {
                 }
             }
             // Ignore a send error: the submitter may have stopped waiting.
-            Purpose::Submission(sender) => drop(sender.send(outcome)),
+            Purpose::Submission(sender) => drop(sender.send((index, outcome))),
             Purpose::Notice | Purpose::Repeated => {}
         }
     }

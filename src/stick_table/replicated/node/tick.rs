@@ -89,7 +89,9 @@ impl Node {
         let unreported = self.reports.report_first_uses();
         let waited = now.since(state.reported_at);
         let repeats = || waited >= RETRY_MS && cx.has_lease() && self.reports.take_unknown_holds();
-        let is_urgent = is_stated && !is_lost && (unreported >= MAX_UNREPORTED || repeats());
+        let is_urgent = is_stated
+            && !is_lost
+            && (unreported >= MAX_UNREPORTED || (repeats() && !mutated!(DelaysLostReleases)));
         if state.was_stated && (is_urgent || waited >= interval) {
             state.reported_at = now;
             self.reports.report_all();

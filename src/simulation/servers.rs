@@ -1,0 +1,130 @@
+//! The servers of a simulated cluster: how they fail, and how open connections notice that.
+
+use std::time::Duration;
+
+use super::clients::{Connection, key};
+use super::files::Server;
+use super::world::World;
+use crate::health::{Failure, Outcome};
+use crate::stick_table::route::StickTable;
+use crate::stick_table::{Silence, Standing};
+use crate::util::clock::Millis;
+
+/// How long a connection probes a silent server before it stops tying its client to that server.
+const SILENT_AFTER: Duration = Duration::from_millis(2_250);
+
+/// A period in which a server does not work.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Outage {
+    pub until: u64,
+    /// Whether open connections get no response either, as after a power loss. Otherwise the server
+    /// only refuses new connections.
+    pub is_silent: bool,
+    /// The only node that cannot reach the server. With `None`, no node can.
+    pub only_for: Option<usize>,
+    /// A node whose health check keeps passing, although its clients cannot reach the server.
+    pub hidden_from: Option<usize>,
+}
+
+impl Outage {
+    pub fn affects(self, host: usize, now: u64) -> bool {
+        now < self.until && self.only_for.is_none_or(|it| it == host)
+    }
+
+    /// Returns the result of a health check that the node `host` runs at the time `now`.
+    pub fn check(self, host: usize, now: u64) -> Outcome {
+        if !self.affects(host, now) || self.hidden_from == Some(host) {
+            Outcome::Passed
+        } else if self.is_silent {
+            Outcome::Failed(Failure::NoConnection(Duration::ZERO))
+        } else {
+            Outcome::Failed(Failure::Refused)
+        }
+    }
+}
+
+/// The keep-alive probes of an open connection whose server may be dead.
+#[derive(Clone, Copy)]
+pub struct Probe {
+    since: Millis,
+    pub is_silent: bool,
+}
+
+impl World {
+    pub fn set_outage(&mut self, server: Server, outage: Outage) {
+        self.history
+            .note(self.now, format!("{server:?} has {outage:?}"));
+        self.outages[usize::from(server.0)] = outage;
+    }
+
+    /// Makes a server refuse new connections from now on: the server to which the client with the
+    /// key `number` sticks.
+    pub fn lose_server_of(&mut self, number: u32) {
+        let seen = self.hosts[0]
+            .replica
+            .stick(key(number))
+            .expect("it is known");
+        let server = self.hosts[0]
+            .server_of(seen.group)
+            .expect("it is configured");
+        self.set_outage(
+            server,
+            Outage {
+                until: u64::MAX,
+                ..Outage::default()
+            },
+        );
+    }
+
+    /// Models the probes of `proxy/session/guard.rs` on one node. As in the real proxy, a connection
+    /// begins to probe its server only in a review.
+    pub(super) fn probe_servers(&mut self, number: usize) {
+        let (now, host) = (self.clock(number), &mut self.hosts[number]);
+        let (is_review, generation) = (std::mem::take(&mut host.is_review_due), host.generation());
+        for connection in host.connections.values_mut() {
+            let Connection::Open {
+                answer,
+                server,
+                until,
+                visit,
+                key: client,
+                probe,
+                ..
+            } = connection
+            else {
+                continue;
+            };
+            let group = generation.groups.of_stick(answer.group);
+            if is_review && group.is_some_and(|it| it.state().may_be_dead) {
+                probe.get_or_insert(Probe {
+                    since: now,
+                    is_silent: false,
+                });
+            }
+            let Some(Probe { since, is_silent }) = probe else {
+                continue;
+            };
+            if *is_silent
+                && host.node.standing(answer.stick, key(*client), answer.group) == Standing::Moved
+            {
+                *until = self.now;
+                continue;
+            }
+            let outage = self.outages[usize::from(server.0)];
+            if !outage.is_silent || !outage.affects(number, self.now) {
+                *since = now;
+            }
+            let was_silent = std::mem::replace(is_silent, now.since(*since) >= SILENT_AFTER);
+            let silence = match (was_silent, *is_silent) {
+                (false, false) => continue,
+                (false, true) => {
+                    self.history.ended(*visit, self.now);
+                    Silence::Begins
+                }
+                (true, true) => Silence::Lasts,
+                (true, false) => Silence::Ends,
+            };
+            host.node.note_silence(answer.stick, silence, now);
+        }
+    }
+}
