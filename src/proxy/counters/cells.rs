@@ -123,8 +123,11 @@ pub struct Cells {
 impl Cells {
     pub fn new() -> Cells {
         Cells {
-            ports: CellMap::new(MAX_PORTS),
-            groups: CellMap::new(MAX_GROUPS),
+            ports: CellMap::new(MAX_PORTS, |_| PortCell::default()),
+            groups: CellMap::new(MAX_GROUPS, |other| GroupCell {
+                has_answered: Arc::clone(&other.has_answered),
+                ..GroupCell::default()
+            }),
         }
     }
 
@@ -256,6 +259,8 @@ type ByKey<K, C> = BTreeMap<(Option<K>, usize), Arc<C>>;
 #[derive(Debug)]
 pub(super) struct CellMap<K, C> {
     max_keys: usize,
+    /// Creates a worker's cell for a key of which another worker has the given cell.
+    new_beside: fn(&C) -> C,
     cells: Mutex<KnownCells<K, C>>,
 }
 
@@ -266,9 +271,10 @@ struct KnownCells<K, C> {
 }
 
 impl<K: Copy + Ord, C: Default> CellMap<K, C> {
-    fn new(max_keys: usize) -> CellMap<K, C> {
+    fn new(max_keys: usize, new_beside: fn(&C) -> C) -> CellMap<K, C> {
         CellMap {
             max_keys,
+            new_beside,
             cells: Mutex::new(KnownCells {
                 keys: 0,
                 by_key: Arc::default(),
@@ -281,16 +287,16 @@ impl<K: Copy + Ord, C: Default> CellMap<K, C> {
     pub fn get(&self, key: Option<K>, worker: usize) -> Arc<C> {
         let mut cells = self.cells.locked();
         let mut same_key = cells.by_key.range((key, 0)..=(key, usize::MAX));
-        let is_known = same_key.next().is_some();
-        let has_own = is_known || cells.keys < self.max_keys;
-        if has_own && !is_known && key.is_some() {
+        let other = same_key.next().map(|(_, it)| Arc::clone(it));
+        let has_own = other.is_some() || cells.keys < self.max_keys;
+        if has_own && other.is_none() && key.is_some() {
             cells.keys += 1;
         }
         let key = (key.filter(|_| has_own), worker);
         if let Some(cell) = cells.by_key.get(&key) {
             return Arc::clone(cell);
         }
-        let cell: Arc<C> = Arc::default();
+        let cell = Arc::new(other.map_or_else(C::default, |it| (self.new_beside)(&it)));
         // `make_mut` copies the map if a reader still holds a reference to it.
         Arc::make_mut(&mut cells.by_key).insert(key, Arc::clone(&cell));
         cell

@@ -50,7 +50,9 @@ impl HandedCounters {
             shared.cells.ports.get(*port, *worker).add(values);
         }
         for (group, worker, values) in &self.groups {
-            shared.cells.groups.get(*group, *worker).add(values);
+            let cell = shared.cells.groups.get(*group, *worker);
+            cell.add(values);
+            cell.note_answers();
         }
     }
 }
@@ -121,6 +123,7 @@ impl Named for GroupCell {
             connect_time,
             session_time,
             ends,
+            has_answered: _,
         } = self;
         visit("connections", connections);
         visit("bytes_in", bytes_in);

@@ -10,7 +10,8 @@ mod cells; // finds and sums the counters of each port and group
 mod handover; // passes the counters to the new process in an upgrade
 mod view; // sums the counters of all workers for the statistics
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use crate::util::histogram::{Histogram, bucket, in_us};
@@ -89,9 +90,22 @@ pub struct GroupCell {
     pub connect_time: Times<{ CONNECT_BOUNDS_US.len() + 1 }>,
     pub session_time: Times<{ SESSION_BOUNDS_US.len() + 1 }>,
     ends: Ends,
+    /// Whether the group has ever sent data to a client. All workers' cells of the group share it.
+    has_answered: Arc<AtomicBool>,
 }
 
 impl GroupCell {
+    pub fn has_answered(&self) -> bool {
+        self.has_answered.load(Ordering::Relaxed)
+    }
+
+    /// Sets `has_answered` if this worker has counted bytes from the group.
+    pub fn note_answers(&self) {
+        if self.bytes_out.get() > 0 && !self.has_answered() {
+            self.has_answered.store(true, Ordering::Relaxed);
+        }
+    }
+
     /// Returns the counter of this group's connections that ended for this reason.
     pub fn ended(&self, end: End) -> &Count {
         &self.ends.0[end as usize]

@@ -22,13 +22,13 @@ impl<T: Transport> Session<T> {
         // UDP, `udp_responses` decides if it is set. Otherwise expect an answer if the group has
         // ever sent data.
         let expects_answer = || {
-            let group = self.own_group();
-            let responses = group
-                .and_then(|it| it.settings.udp_responses)
-                .or(self.config().udp_responses);
-            match responses.filter(|_| T::IS_UDP) {
+            let of_group = self.own_group().and_then(|it| it.settings.udp_responses);
+            match of_group
+                .or(self.config().udp_responses)
+                .filter(|_| T::IS_UDP)
+            {
                 Some(count) => count > 0,
-                None => group.is_some_and(|it| cx.shared.cells.group(it.id).bytes_out > 0),
+                None => self.group_cell.as_ref().is_some_and(|it| it.has_answered()),
             }
         };
         let error = || self.attempt.as_ref()?.refused;

@@ -514,6 +514,7 @@ impl<T: Transport> Session<T> {
         if let Some(cell) = &self.group_cell {
             cell.bytes_in.add(bytes_in);
             cell.bytes_out.add(bytes_out);
+            cell.note_answers();
         }
         bytes_in + bytes_out > 0
     }

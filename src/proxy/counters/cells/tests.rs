@@ -102,3 +102,16 @@ fn ports_and_groups_beyond_the_limit_are_counted_together() {
         "found again after the worker forgot it"
     );
 }
+
+#[test]
+fn all_workers_see_that_a_group_has_answered_on_one_of_them() {
+    let all = Cells::new();
+    let cell = |worker, group| WorkerCells::new(worker).group(&all, GroupId(group));
+    let (earlier, answered) = (cell(0, 7), cell(1, 7));
+    answered.note_answers();
+    assert!(!earlier.has_answered());
+    answered.bytes_out.add(1);
+    answered.note_answers();
+    assert!(earlier.has_answered() && cell(2, 7).has_answered());
+    assert!(!cell(1, 8).has_answered());
+}
