@@ -306,13 +306,13 @@ impl ServiceSettings {
         key.map_or_else(|| Cow::Owned(variable.into()), Cow::Borrowed)
     }
 
-    /// Returns whether the part of a key that comes from the first message is converted to lower
-    /// case, as TLS server names are.
-    pub fn key_ignores_case(&self) -> bool {
-        self.key
-            .iter()
-            .flat_map(|it| &it.message)
-            .any(|it| it.ignores_case())
+    /// Converts a part of the first message, as an operator has typed it, to its form in a key.
+    /// Keys have TLS server names and RDP user names in lower case.
+    pub(crate) fn message_in_key<'m>(&self, typed: &'m [u8]) -> Cow<'m, [u8]> {
+        match self.key.as_ref().and_then(|it| it.message.as_ref()) {
+            Some(part) if part.ignores_case() => typed.to_ascii_lowercase().into(),
+            _ => typed.into(),
+        }
     }
 
     /// Returns whether the service identifies clients by the TLS server name alone. All visitors of

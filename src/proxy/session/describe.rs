@@ -12,6 +12,8 @@ impl<T: Transport> Session<T> {
         let is_elsewhere = |(key, except): &(Key, _)| {
             T::connected(self).is_some() && self.is_of(cx, key.as_ref()) && group() != Some(*except)
         };
+        let has_message =
+            |it| self.key().parts().message == Some(&self.config().message_in_key(it));
         selection
             .address
             .is_none_or(|it| it.contains(self.client_address.ip()))
@@ -20,18 +22,8 @@ impl<T: Transport> Session<T> {
                 .services
                 .as_ref()
                 .is_none_or(|it| it.contains(&self.config().id))
-            && selection
-                .message
-                .as_ref()
-                .is_none_or(|it| self.has_message(it))
+            && selection.message.as_deref().is_none_or(has_message)
             && selection.elsewhere.as_ref().is_none_or(is_elsewhere)
-    }
-
-    fn has_message(&self, wanted: &[u8]) -> bool {
-        let own = self.key().parts().message;
-        own.is_some_and(|own| {
-            own == wanted || (self.config().key_ignores_case() && own.eq_ignore_ascii_case(wanted))
-        })
     }
 
     fn is_of(&self, cx: &Context, key: KeyRef<'_>) -> bool {

@@ -33,11 +33,8 @@ impl Forecaster<'_> {
             .question
             .address
             .map(|it| ClientIp::new(it, self.generation.config.key_ipv6_prefix));
-        let mut message = self.question.message.clone();
-        message
-            .iter_mut()
-            .filter(|_| config.key_ignores_case())
-            .for_each(|it| it.make_ascii_lowercase());
+        let typed = self.question.message.as_deref();
+        let message = typed.map(|it| config.message_in_key(it));
         let message = message.as_deref();
         let address = ip.filter(|&ip| {
             self.generation

@@ -158,17 +158,15 @@ impl<'g> Question<'g> {
     }
 
     pub fn is_about(&self, failed: &FailedSession) -> bool {
-        let ignores_case = || {
-            self.services
-                .iter()
-                .any(|it| it.config.id == failed.service() && it.config.key_ignores_case())
+        let mut services = self.services.iter().map(|it| &it.config);
+        let has_message = |typed| {
+            services.any(|it| {
+                it.id == failed.service() && failed.has_message(&it.message_in_key(typed))
+            })
         };
         self.address.is_none_or(|it| it == failed.client.ip())
             && self.has_port(failed.port)
-            && self.message.as_ref().is_none_or(|it| {
-                failed.has_message(it)
-                    || (ignores_case() && failed.has_message(&it.to_ascii_lowercase()))
-            })
+            && self.message.as_deref().is_none_or(has_message)
     }
 
     pub fn selection(&self) -> Selection {
