@@ -9,7 +9,7 @@ use super::{Scene, cluster, distinct, mqtt};
 use crate::support::cluster::{TestCluster, api};
 use crate::support::udp::{UdpClient, UdpServer};
 use crate::support::wait::eventually_within;
-use crate::support::{client, eventually, http};
+use crate::support::{client, eventually, http, netns};
 
 fn count_of(page: &[serde_json::Value], service: &str) -> usize {
     page.iter().filter(|it| it["service"] == service).count()
@@ -304,4 +304,26 @@ fn connected_clients_of_the_largest_service_are_not_cut_and_keep_nobody_out() {
     for stream in large.iter().chain(&small) {
         client::exchange(stream, b"still there").unwrap();
     }
+}
+
+#[test]
+#[ignore = "needs root"]
+fn udp_sessions_from_other_source_addresses_do_not_count_against_the_local_ports_of_a_service() {
+    netns::in_new_namespace(|| {
+        netns::sysctl("net.ipv4.ip_local_port_range", "20000 20099");
+        let scene = Scene::start(
+            "expiration = 600
+            udp_timeout = 600
+            services.many = { udp_ports = 5280, servers = '$a', bind_source = ['127.0.0.2', '127.0.0.3', '127.0.0.4'] }
+            services.one = { udp_ports = 5281, servers = '$a', bind_source = '127.0.0.5' }",
+        );
+        let _server = UdpServer::start("a", scene.block.backend(0), &[5280, 5281]);
+        let ask = |client, port| {
+            UdpClient::new(scene.block.client(client), scene.block.listener(port)).ask();
+        };
+        // Each source address has room for 75 sessions.
+        (0..80).for_each(|client| ask(client, 5280));
+        (0..10).for_each(|client| ask(client, 5281));
+        assert_eq!(scene.list("connections").len(), 90);
+    });
 }
