@@ -43,6 +43,11 @@ impl ServiceId {
     pub(crate) fn of(name: &str) -> ServiceId {
         ServiceId((stable_hash(&format!("service {name}")) as u32).max(1))
     }
+
+    /// Returns the position of this service in a list that is sorted by id.
+    pub(crate) fn index_in(self, services: &[Arc<ServiceSettings>]) -> Option<usize> {
+        services.binary_search_by_key(&self, |it| it.id).ok()
+    }
 }
 
 /// Returns whether `name` is a valid service name. Only plain characters are allowed, because the
@@ -171,8 +176,7 @@ fn warn_of_unused(top: &Table<'_>) {
 /// Methods that look up services, or combine the settings of all services.
 impl ProcessSettings {
     pub fn service(&self, id: ServiceId) -> Option<&Arc<ServiceSettings>> {
-        let at = self.services.binary_search_by_key(&id, |it| it.id);
-        Some(&self.services[at.ok()?])
+        Some(&self.services[id.index_in(&self.services)?])
     }
 
     /// Returns the unnamed service at the top level of the file. Its settings need not be those of

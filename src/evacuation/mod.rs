@@ -315,9 +315,9 @@ impl Shared {
     fn offer(&self, id: u64, addresses: &[IpAddr], sessions: usize) -> Offer {
         let config = &self.proxy.in_force().config;
         let listeners = |protocol| {
-            let ports = config.services.iter().flat_map(|it| it.ports_of(protocol));
+            let ports = config.all_ports(protocol).into_iter();
             let all =
-                ports.flat_map(|&port| addresses.iter().map(move |&ip| SocketAddr::new(ip, port)));
+                ports.flat_map(|port| addresses.iter().map(move |&ip| SocketAddr::new(ip, port)));
             all.filter(|&at| config.service_at(protocol, at).is_some())
                 .collect()
         };

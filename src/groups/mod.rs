@@ -118,8 +118,7 @@ impl Groups {
     /// Returns the settings of a service. Returns `None` if there is no such service, or if the
     /// collection was built by [`Groups::new`], which keeps no service settings.
     pub(crate) fn service(&self, id: ServiceId) -> Option<&ServiceSettings> {
-        let at = self.services.binary_search_by_key(&id, |it| it.id);
-        Some(&self.services[at.ok()?])
+        Some(&self.services[id.index_in(&self.services)?])
     }
 
     /// Returns whether the configuration may move a known client from a working group to a

@@ -145,7 +145,7 @@ impl Generation {
     }
 
     pub fn service(&self, id: ServiceId) -> Option<&Service> {
-        Some(&self.services[self.index_of(id)?])
+        Some(&self.services[id.index_in(&self.config.services)?])
     }
 
     /// Returns whether a client's address is part of its key. Even if `rule` leaves the address
@@ -163,12 +163,6 @@ impl Generation {
         rule.has_address
             || (!has_message && !rule.is_everybody())
             || self.groups.has_group_reserved_for(service, ip.ip())
-    }
-
-    fn index_of(&self, service: ServiceId) -> Option<usize> {
-        self.services
-            .binary_search_by_key(&service, |it| it.config.id)
-            .ok()
     }
 
     /// Lists the listening ports for which no Up group has a target. For each affected service,
@@ -338,7 +332,7 @@ impl LocalGeneration {
     }
 
     pub fn view_of(&self, service: ServiceId) -> Option<&Rc<ServiceView>> {
-        Some(&self.views[self.index_of(service)?])
+        Some(&self.views[service.index_in(&self.config.services)?])
     }
 
     pub fn top_level_view(&self) -> &Rc<ServiceView> {

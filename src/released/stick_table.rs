@@ -93,8 +93,13 @@ fn stick_ids(numbers: &[GroupId], groups: &Groups) -> Vec<StickId> {
     numbers.iter().map(|&id| groups.stick_id_for(id)).collect()
 }
 
-fn numbers(ids: &[StickId], groups: &Groups) -> Vec<GroupId> {
-    ids.iter().map(|&id| groups.number_for(id)).collect()
+fn by_numbers(
+    failed: route::Assignment,
+    tried: &[StickId],
+    groups: &Groups,
+) -> (Assignment, Vec<GroupId>) {
+    let tried = tried.iter().map(|&id| groups.number_for(id));
+    (Assignment::by_number(failed, groups), tried.collect())
 }
 
 /// The interface through which the proxy uses a stick table, in the form that earlier releases
@@ -264,14 +269,9 @@ impl route::StickTable for OtherTable {
         failed: route::Assignment,
         tried: &[StickId],
     ) -> route::Route {
-        let groups = request.groups;
-        let (failed, tried) = (
-            Assignment::by_number(failed, groups),
-            numbers(tried, groups),
-        );
-        self.0
-            .connect_failed(request, failed, &tried)
-            .in_groups(groups)
+        let (failed, tried) = by_numbers(failed, tried, request.groups);
+        let route = self.0.connect_failed(request, failed, &tried);
+        route.in_groups(request.groups)
     }
 
     fn cannot_serve(
@@ -280,14 +280,9 @@ impl route::StickTable for OtherTable {
         failed: route::Assignment,
         tried: &[StickId],
     ) -> route::Route {
-        let groups = request.groups;
-        let (failed, tried) = (
-            Assignment::by_number(failed, groups),
-            numbers(tried, groups),
-        );
-        self.0
-            .cannot_serve(request, failed, &tried)
-            .in_groups(groups)
+        let (failed, tried) = by_numbers(failed, tried, request.groups);
+        let route = self.0.cannot_serve(request, failed, &tried);
+        route.in_groups(request.groups)
     }
 
     fn standing(&self, entry: EntryRef, key: KeyRef<'_>, group: StickId) -> Standing {
