@@ -31,16 +31,16 @@ pub(super) struct Facts {
     pub cluster: Option<ClusterFacts>,
 }
 
-/// Whether this host has a source address (`bind_source`) for connecting to servers. The variants
-/// go from best to worst, and the node's state is the worst state among its services.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+/// Whether this host has a source address (`bind_source`) for connecting to servers.
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Source {
     Held,
     /// The host has none of the `bind_source` addresses, but the node may still be ready. Either
     /// some targets can be reached without such an address, or `freebind` is set. With `freebind`,
     /// the address may be a virtual IP that the host gets only once the node is ready.
     Awaited,
-    Lost,
+    /// These services cannot reach their servers. Each is given as its suffix for messages.
+    Lost(Vec<String>),
 }
 
 #[derive(Clone, Debug)]
@@ -99,7 +99,7 @@ pub(super) struct GroupFacts {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum NotReady {
     Stopping,
-    NoSource,
+    NoSource(Vec<String>),
     /// This cluster node cannot use the stick table, for example because it has no leader, so it
     /// serves no clients.
     NoTable,
@@ -134,8 +134,10 @@ impl History {
             Some(NotReady::Stopping)
         } else if cluster.is_some_and(|cluster| !self.has_table(cluster, now)) {
             Some(NotReady::NoTable)
+        } else if let Source::Lost(services) = &facts.source {
+            Some(NotReady::NoSource(services.clone()))
         } else {
-            (facts.source == Source::Lost).then_some(NotReady::NoSource)
+            None
         };
         let serves = own_reason.is_none() && facts.source == Source::Held;
         match cluster {

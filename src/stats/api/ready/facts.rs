@@ -74,20 +74,28 @@ impl VoterContact {
 pub(super) fn read(sources: &Sources, voter_contact: &mut VoterContact) -> Facts {
     let generation = sources.proxy.in_force();
     let cluster = sources.cluster.as_ref();
-    let of_services = generation
-        .services
-        .iter()
-        .map(|it| source(it, &generation.groups));
     Facts {
         is_stopping: !sources.proxy.is_accepting(),
-        source: of_services.fold(Source::Held, Source::max),
+        source: source(&generation),
         cluster: cluster.map(|cluster| of_cluster(cluster, &generation, sources, voter_contact)),
     }
 }
 
-/// Returns whether this host has a source address (`bind_source`) for connecting to the servers of
-/// `service`.
-pub(super) fn source(service: &Service, groups: &Groups) -> Source {
+fn source(generation: &Generation) -> Source {
+    let mut lacking = Vec::from_iter(&generation.services);
+    lacking.retain(|it| it.config.has_ports() && it.sources.are_all_gone());
+    if lacking.is_empty() {
+        return Source::Held;
+    }
+    lacking.retain(|it| !may_lack_source(it, &generation.groups));
+    if lacking.is_empty() {
+        return Source::Awaited;
+    }
+    Source::Lost(lacking.iter().map(|it| it.config.suffix()).collect())
+}
+
+/// Returns whether the node may be ready while it has no `bind_source` address of `service`.
+fn may_lack_source(service: &Service, groups: &Groups) -> bool {
     let (config, sources) = (&service.config, &service.sources);
     let needs_none = |target: &Target| {
         let is_unix = target.port().is_none();
@@ -95,13 +103,7 @@ pub(super) fn source(service: &Service, groups: &Groups) -> Source {
     };
     let works_without =
         |it: &Group| it.transparent || it.targets.firsts().any(|(_, it)| needs_none(it));
-    if !config.has_ports() || !sources.are_all_gone() {
-        Source::Held
-    } else if config.freebind || groups.of_service(config.id).any(works_without) {
-        Source::Awaited
-    } else {
-        Source::Lost
-    }
+    config.freebind || groups.of_service(config.id).any(works_without)
 }
 
 fn of_cluster(

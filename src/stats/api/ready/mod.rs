@@ -34,7 +34,7 @@ use crate::stats::response::Response;
 use crate::stats::spec::document::Refused;
 use crate::util::clock::Millis;
 use crate::util::locks::Lock;
-use decision::{History, NotReady, Source};
+use decision::{History, NotReady};
 
 /// Reports whether this node should get the traffic
 ///
@@ -187,17 +187,7 @@ impl Statistics {
     fn explain(&self, why: NotReady) -> Vec<String> {
         match why {
             NotReady::Stopping => vec!["the process is stopping".to_owned()],
-            NotReady::NoSource => {
-                let generation = self.sources.proxy.in_force();
-                let services = generation.services.iter();
-                let lost =
-                    services.filter(|it| facts::source(it, &generation.groups) == Source::Lost);
-                let mut names: Vec<String> = lost.map(|it| it.config.suffix()).collect();
-                if names.is_empty() {
-                    // The missing `bind_source` address has come back since the readiness was
-                    // decided, so there is no service to name. Report the reason without a name.
-                    names.push(String::new());
-                }
+            NotReady::NoSource(names) => {
                 let line = |name| format!("this host holds no address of bind_source{name}");
                 limited(names, line, "services have no source address")
             }
