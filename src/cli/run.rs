@@ -45,8 +45,8 @@ pub(super) fn run(
 }
 
 /// Reads the configuration file and launches the supervisor. The start may first have to wait until
-/// the host name in one of the `[[peers]]` resolves to this host. Returns `None` if the process is
-/// told to stop during that wait.
+/// the host name in one of the `[[peers]]` resolves to this host. Returns `None` if a stop is
+/// requested during that wait.
 fn start_from_file(
     config_path: Option<PathBuf>,
     state: &StateDir,

@@ -177,7 +177,7 @@ fn stop_returns_only_when_the_lock_is_free() {
 }
 
 #[test]
-fn a_process_that_dies_in_a_stop_is_told_from_one_that_answers() {
+fn a_process_that_dies_in_a_stop_is_distinguished_from_one_that_answers() {
     let dir = tempfile::tempdir().unwrap();
     let pid_path = dir.path().join("tcpffee.pid");
     let pid_file = PidFile::acquire(&pid_path).unwrap();

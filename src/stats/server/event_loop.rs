@@ -33,7 +33,7 @@ const TICK: Duration = Duration::from_secs(1);
 /// The longest sleep of the event loop while requests are queued. The loop has to poll, because no
 /// event signals that `Handler::answers_only_probes` has become false.
 const QUEUE_POLL: Duration = Duration::from_millis(20);
-/// How long requests in progress may still take after the server is told to stop.
+/// How long requests in progress may still take after the server begins to stop.
 const STOP_TIMEOUT: Duration = Duration::from_millis(500);
 
 const LISTENER: Token = Token(0);
