@@ -96,3 +96,8 @@ pub mod membership; // the members of a cluster
 pub mod message; // Raft messages
 pub mod random; // random numbers from a seed
 pub mod settings; // timeouts and limits
+
+/// Takes a lock's content even if another thread has panicked while it held the lock.
+fn unpoisoned<T>(result: std::sync::LockResult<T>) -> T {
+    result.unwrap_or_else(std::sync::PoisonError::into_inner)
+}

@@ -2,7 +2,7 @@
 //! to the node's thread.
 
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -150,8 +150,7 @@ impl Handle {
     /// Returns the status that the node's thread has published last. It is normally only some
     /// milliseconds old.
     pub fn status(&self) -> Status {
-        let status = self.shared.status.lock();
-        let status = status.unwrap_or_else(PoisonError::into_inner).clone();
+        let status = crate::unpoisoned(self.shared.status.lock()).clone();
         status.expect("it is published before the handle exists")
     }
 
@@ -296,8 +295,7 @@ impl FormCluster for Handle {
 impl Shared {
     fn stop(&self) {
         let _ = self.requests.send(Request::Stop);
-        let thread = self.thread.lock();
-        let thread = thread.unwrap_or_else(PoisonError::into_inner).take();
+        let thread = crate::unpoisoned(self.thread.lock()).take();
         // Do not let the node's thread join itself. That thread gets here if it drops the last
         // handle.
         let is_other = |thread: &JoinHandle<()>| {

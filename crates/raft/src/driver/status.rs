@@ -1,7 +1,6 @@
 //! The status that a node publishes, and the problems that it reports to operators.
 
 use std::collections::BTreeMap;
-use std::sync::PoisonError;
 
 use super::config::NodeEvent;
 use super::node::Node;
@@ -159,8 +158,7 @@ impl<F: Files> Node<F> {
         let status = self.current_status();
         self.status_at = self.now;
         self.is_status_old = false;
-        let shared = self.status.lock();
-        *shared.unwrap_or_else(PoisonError::into_inner) = Some(status);
+        *crate::unpoisoned(self.status.lock()) = Some(status);
     }
 
     fn current_status(&self) -> Status {

@@ -9,7 +9,7 @@
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::TcpStream;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
 use super::Transport;
 use crate::wire::error::ProtocolError;
@@ -171,7 +171,7 @@ impl Transport {
         } else if let Some(mut connection) = self.connections.remove(slot) {
             // Ignore an error: deregistering fails only if the socket is not registered.
             let _ = self.registry.deregister(&mut connection.stream);
-            let handler = handler.get_mut().unwrap_or_else(PoisonError::into_inner);
+            let handler = crate::unpoisoned(handler.get_mut());
             handler(connection.stream.into(), self.local.secrets.clone());
         }
         Ok(())
