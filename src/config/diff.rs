@@ -7,7 +7,7 @@ use std::fmt;
 use super::addresses::show_ports;
 use super::choices::Protocol;
 use super::group_settings::GroupSettings;
-use super::healthchecks::{HealthCheck, HttpCheck};
+use super::healthchecks::{HealthCheck, HttpCheck, KindOfCheck};
 use super::key::TakesEffect;
 use super::peer_settings::PeerSettings;
 use super::portmap::show_targets;
@@ -70,29 +70,33 @@ fn service_settings(service: &ServiceSettings, except: &[&str]) -> Vec<Setting> 
 /// checksum of the contents, so a changed file appears as a changed setting.
 fn check_settings(path: &str, check: &HealthCheck) -> Vec<Setting> {
     let (mut settings, tls) = (check.settings(path), &check.tls);
+    let http = match check.kind() {
+        KindOfCheck::Http(http) => Some(http),
+        KindOfCheck::Tcp | KindOfCheck::Udp | KindOfCheck::Command(_) => None,
+    };
     let has_http_name = |key: &str| {
         let mut of_http = HttpCheck::KEYS.iter();
         of_http.any(|it| it.name().strip_prefix("http_") == Some(key))
     };
     settings.extend(tls.settings(path).into_iter().map(|setting| {
-        if check.http.is_some() && has_http_name(setting.key.name()) {
+        if http.is_some() && has_http_name(setting.key.name()) {
             Setting::none(path, setting.key)
         } else {
             setting
         }
     }));
-    match &check.http {
+    match http {
         Some(http) => settings.extend(http.settings(path)),
         None => settings.extend(HttpCheck::KEYS.iter().map(|key| Setting::none(path, key))),
     }
     for setting in &mut settings {
-        let contents = match (setting.key.name(), check.http.is_some()) {
-            ("http_tls_ca_file", true) | ("tls_ca_file", false) => {
+        let contents = match (setting.key.name(), http) {
+            ("http_tls_ca_file", Some(_)) | ("tls_ca_file", None) => {
                 tls.authorities.as_ref().map(ToString::to_string)
             }
             ("tls_cert_file", _) => tls.certificate.as_ref().map(ToString::to_string),
-            ("http_target", true) => {
-                setting.shown = check.http.iter().map(HttpCheck::shown_target).collect();
+            ("http_target", Some(http)) => {
+                setting.shown = http.shown_target();
                 None
             }
             ("rise", _) if check.rises_manually() => {

@@ -7,7 +7,7 @@ use super::choices::FallAction;
 use super::choices::{HttpMethod, Protocol, ProxyHeader};
 use super::client_key::{ClientKey, ClientPattern};
 use super::group_settings::{GroupSettings, Origin};
-use super::healthchecks::{HealthCheck, HttpCheck, TlsCheck};
+use super::healthchecks::{HealthCheck, KindOfCheck, TlsCheck};
 use super::settings::ProcessSettings;
 use super::steps::Step;
 use super::table::{Entry, Table};
@@ -216,20 +216,20 @@ fn check_protocol(table: &Table<'_>, group: &GroupSettings, check: &HealthCheck)
     if check.protocol == Protocol::Tcp {
         return;
     }
-    if check.http.is_some() {
-        error(
+    let expects_first = matches!(check.steps.first(), Some(Step::Expect(_)));
+    match check.kind() {
+        KindOfCheck::Http(_) => error(
             "protocol",
             "HTTP checks use TCP; remove this key, or the http_ keys",
-        );
+        ),
+        KindOfCheck::Udp if expects_first => error(
+            "steps",
+            "a UDP server cannot speak first; begin with a send step",
+        ),
+        KindOfCheck::Tcp | KindOfCheck::Udp | KindOfCheck::Command(_) => {}
     }
     if check.tls.is_on {
         error("tls", "TLS needs TCP; remove this key, or protocol");
-    }
-    if let (Some(Step::Expect(_)), None) = (check.steps.first(), &check.command) {
-        error(
-            "steps",
-            "a UDP server cannot speak first; begin with a send step",
-        );
     }
     if check.header(None) == Some(ProxyHeader::V1) {
         error(
@@ -247,28 +247,27 @@ fn check_kind(table: &Table<'_>, check: &HealthCheck) {
             entry.error(sentence);
         }
     };
-    if check.http.is_some() && !check.steps.is_empty() {
-        let sentence = "a check has either steps or http_ keys; write two checks";
-        error(&["steps"], sentence);
-    }
     let sends = check.steps.iter().any(|it| matches!(it, Step::Send(_)));
-    let talks = check.http.is_some() || sends || check.tls.is_on;
-    if check.command.is_some() && (talks || check.header(None).is_some()) {
-        let sentence =
-            "the program does all the talking: no send steps, tls, send_proxy or http_ keys";
-        error(&["command"], sentence);
-    }
-    if check
-        .http
-        .as_ref()
-        .is_some_and(|it| it.method == HttpMethod::Head)
-    {
-        let sentence = "the answer to HEAD has no body; use GET";
-        error(&["http_expect", "http_expect_regex"], sentence);
-    }
-    let is_misplaced = |it: &HttpCheck| it.target == "*" && it.method != HttpMethod::Options;
-    if check.http.as_ref().is_some_and(is_misplaced) {
-        error(&["http_target"], r#""*" needs http_method = "OPTIONS""#);
+    let talks = sends || check.tls.is_on || check.header(None).is_some();
+    let only_program =
+        "the program does all the talking: no send steps, tls, send_proxy or http_ keys";
+    match check.kind() {
+        KindOfCheck::Http(http) => {
+            if !check.steps.is_empty() {
+                let sentence = "a check has either steps or http_ keys; write two checks";
+                error(&["steps"], sentence);
+            }
+            error(&["command"], only_program);
+            if http.method == HttpMethod::Head {
+                let sentence = "the answer to HEAD has no body; use GET";
+                error(&["http_expect", "http_expect_regex"], sentence);
+            }
+            if http.target == "*" && http.method != HttpMethod::Options {
+                error(&["http_target"], r#""*" needs http_method = "OPTIONS""#);
+            }
+        }
+        KindOfCheck::Command(_) if talks => error(&["command"], only_program),
+        KindOfCheck::Tcp | KindOfCheck::Udp | KindOfCheck::Command(_) => {}
     }
     if check.tls.cert_file.is_none() {
         error(
