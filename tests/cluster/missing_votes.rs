@@ -1,10 +1,9 @@
 //! A firewall keeps the votes on health checks from a node, while its stick table works.
 
-use std::time::Duration;
-
 use super::power_loss::served;
 use crate::support::client::{self, StreamEnd};
-use crate::support::cluster::{ClusterConfig, TestCluster, network};
+use crate::support::cluster::{ClusterConfig, TestCluster, api, network};
+use crate::support::wait::{eventually, eventually_some};
 
 const PAIR: [usize; 2] = [1, 2];
 const THREE: [usize; 3] = [1, 2, 3];
@@ -32,6 +31,25 @@ fn power_off(cluster: &TestCluster, nodes: &[usize]) {
         cluster.network.cut_from_server(node, 0);
     }
     cluster.wait_status(nodes, 0, "Draining");
+}
+
+/// Waits until `node` has run its check of `group` for so many whole intervals, and all nodes have
+/// applied what the stick table's log has by then. A wrong decision of the node would now show.
+fn wait_check_intervals(cluster: &TestCluster, node: usize, group: usize, intervals: u64) {
+    let get = |node, path| Some(api::get(cluster.network.node(node), node, path)?.1);
+    let runs = || {
+        let target = &get(node, "/api/v1/healthchecks")?[group]["targets"][0];
+        Some(target["passed"].as_u64()? + target["failed"].as_u64()?)
+    };
+    let before = eventually_some("the number of checks", runs);
+    eventually("further checks", || runs() > Some(before + intervals));
+    let index = |node, name| get(node, "/api/v1/raft")?["stick_table"][name].as_u64();
+    let last = eventually_some("the end of the log", || index(cluster.leader(), "last"));
+    for node in cluster.running_nodes() {
+        eventually("the log is applied", || {
+            index(node, "applied") >= Some(last)
+        });
+    }
 }
 
 /// The node's own check goes on passing, so the verdict must come from the others.
@@ -95,7 +113,7 @@ fn a_pair_leaves_a_dead_server_but_not_one_that_only_a_cut_off_leader_misses() {
     let leader = cluster.leader();
     cluster.network.cut_from_server(leader, 1);
     cluster.wait_status(&[leader], 1, "Draining");
-    cluster.sleep(Duration::from_secs(1)); // for the log
+    wait_check_intervals(&cluster, leader, 1, 1);
     assert_eq!(served(&cluster, 1, 3 - leader), "1");
 }
 
@@ -110,7 +128,7 @@ fn one_node_cannot_disable_or_hold_a_server() {
         log.wait("the warning", |it| it.contains("does not get the votes"));
         cluster.network.cut_from_server(node, 0);
         log.wait("the failure", |it| it.contains("has failed 3 times"));
-        cluster.sleep(Duration::from_secs(2)); // for a hold
+        wait_check_intervals(&cluster, node, 0, 2);
         cluster.wait_status(&THREE, 0, "Up");
     }
 }
@@ -134,7 +152,15 @@ fn old_votes_disable_no_server_when_the_firewall_opens() {
         cluster.network.pass_packets(node);
         cluster.network.drop_packets(node, "tcp dport 2343");
     }
-    cluster.sleep(Duration::from_secs(4));
+    for node in PAIR {
+        eventually("the log of the votes is back", || {
+            let raft = api::get(cluster.network.node(node), node, "/api/v1/raft");
+            raft.is_some_and(|(_, it)| it["healthchecks"]["has_lease"] == true)
+        });
+    }
+    for node in PAIR {
+        wait_check_intervals(&cluster, node, 0, 2);
+    }
     for node in PAIR {
         cluster.network.pass_packets(node);
     }

@@ -7,6 +7,7 @@
 import atexit
 import http.client
 import json
+import shutil
 import socket
 import subprocess
 import sys
@@ -138,6 +139,24 @@ class Node:
     def stick_count(self):
         return json.load(self.api("stick_table?limit=1"))["total"]
 
+    def keys(self):
+        return {entry["key"] for entry in json.load(self.api("stick_table?limit=1000"))["entries"]}
+
+    def wait_saved(self, table, keys):
+        """Waits until another node finds these keys in a copy of the table's files."""
+
+        def is_saved():
+            with tempfile.TemporaryDirectory() as copy:
+                for file in self.folder.glob(f"{table}*"):
+                    shutil.copy(file, Path(copy, "stick" + "".join(file.suffixes)))
+                reader = Node(Path(copy), 9, services=self.services)
+                wait_until(lambda: reader.api("ready").status == 200)
+                found = reader.keys()
+                reader.stop()
+                return keys <= found
+
+        wait_until(is_saved)
+
     def stop(self):
         self.process.terminate()
         assert self.process.wait(60) == 0
@@ -236,13 +255,28 @@ def record_services_of_pair(folder):
     visits = use_services([first, second])
     kill([second])
     wait_until((folder / "0/raft/alone/absence").exists)
+    known = first.keys()
     visits += first.visit_services(range(18, 36))
+    first.wait_saved("raft/alone/stick_table", first.keys() - known)
     write_expected(folder, first, visits)
     return first
 
 
+def wait_for_files(node, nodes):
+    """Journals, logs and the states of checks are written in the background."""
+    if node.peers:
+        for log in ("stick_table", "healthchecks"):
+            last = max(json.load(other.api("raft"))[log]["commit"] for other in nodes)
+            wait_until(lambda log=log, last=last: json.load(node.api("raft"))[log]["persisted"] >= last)
+    else:
+        node.wait_saved("stick", node.keys())
+    if not node.services:
+        wait_until(lambda: '"failing"' in (node.folder / "health").read_text())
+
+
 def kill(nodes):
-    time.sleep(2)  # Journals and the states of checks are saved in the background.
+    for node in nodes:
+        wait_for_files(node, nodes)
     for node in nodes:
         node.process.kill()
         node.process.wait()
