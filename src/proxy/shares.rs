@@ -13,9 +13,10 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
-use super::limits::connections::Full;
+use super::limits::connections::{Connections, Full};
 use super::service::Service;
 use super::session::Session;
 use super::udp::{self, Rank};
@@ -129,12 +130,12 @@ pub fn max_and_excess(config: &ProcessSettings, possible: usize) -> (usize, usiz
 
 /// Returns the usage and id of the other service that uses the most of `resource`, if it uses at
 /// least two more than `own`. If `own` uses nothing, one more is enough.
-fn larger_service(cx: &Context, own: &Service, resource: Resource) -> Option<(usize, ServiceId)> {
-    let others = cx
-        .generation
-        .services
-        .iter()
-        .filter(|it| it.config.id != own.config.id);
+fn larger_service(
+    all: &[Arc<Service>],
+    own: &Service,
+    resource: Resource,
+) -> Option<(usize, ServiceId)> {
+    let others = all.iter().filter(|it| it.config.id != own.config.id);
     let largest = others
         .map(|it| (resource.used_by(it, own), it.config.id))
         .max();
@@ -155,7 +156,7 @@ pub fn evict_from_largest(
     resource: Resource,
     limit: usize,
 ) -> Option<usize> {
-    let (most, service) = larger_service(cx, own, resource)?;
+    let (most, service) = larger_service(&cx.generation.services, own, resource)?;
     let demand = Demand {
         resource,
         limit,
@@ -176,18 +177,24 @@ pub fn enter(sessions: &mut Sessions, cx: &mut Context, service: &Service) -> Re
         return entered;
     }
     let max = cx.shared.connections.max();
-    let most = evict_from_largest(sessions, cx, service, Resource::Connections, max);
+    let beyond = excess_for(&cx.shared.connections, &cx.generation.services, service);
+    evict_from_largest(sessions, cx, service, Resource::Connections, max);
+    let beyond = beyond.ok_or(Full::Process)?;
+    cx.shared.connections.enter(cx.index, service, beyond)
+}
+
+/// Returns by how many connections the process may exceed `max_connections` for a client of the
+/// service `own`. Returns `None` if no other service is clearly larger.
+pub fn excess_for(total: &Connections, all: &[Arc<Service>], own: &Service) -> Option<usize> {
+    let most = larger_service(all, own, Resource::Connections).map(|it| it.0);
     // Treat the connections of removed or renamed services as one more service, because they stay
     // open after the reload.
-    let in_file = cx.generation.services.iter().map(|it| it.load.open()).sum();
-    let of_removed = Some(cx.shared.connections.open().saturating_sub(in_file))
-        .filter(|&it| it > service.load.open());
-    let most = most.max(of_removed).ok_or(Full::Process)?;
+    let in_file = all.iter().map(|it| it.load.open()).sum();
+    let of_removed = Some(total.open().saturating_sub(in_file)).filter(|&it| it > own.load.open());
+    let most = most.max(of_removed)?;
     // Let a smaller service exceed the limit further than a larger one. Then two flooded services
     // still leave room for a third, and freed room goes to the smallest service.
-    let beyond =
-        (cx.shared.connections.excess() * most.saturating_sub(service.load.open())).div_ceil(most);
-    cx.shared.connections.enter(cx.index, service, beyond)
+    Some((total.excess() * most.saturating_sub(own.load.open())).div_ceil(most))
 }
 
 /// Counts a new TCP connection like [`enter`]. At a limit, it also makes room by evicting one of
@@ -203,8 +210,9 @@ pub fn enter_tcp(sessions: &mut Sessions, cx: &mut Context, service: &Service) -
     let is_shared = full == Full::Process && cx.generation.config.has_several_services();
     let has_waited =
         is_shared && *cx.shares.held_up_since.entry(id).or_insert(cx.now) + EVICTION_WAIT <= cx.now;
-    let waits =
-        is_shared && !has_waited && larger_service(cx, service, Resource::Connections).is_some();
+    let waits = is_shared
+        && !has_waited
+        && larger_service(&cx.generation.services, service, Resource::Connections).is_some();
     if !waits && udp::free_connection(sessions, cx, id) {
         return enter(sessions, cx, service);
     }

@@ -241,24 +241,25 @@ pub(crate) fn is_outranked(
             .any(is_better)
 }
 
-/// Returns whether a client that has a stick should get another group although its current group is
-/// usable.
+/// Returns the group `id` of a client's stick, if the client keeps that group. Returns `None` if
+/// the group was removed, is Disabled, or should be left for a better one.
 ///
 /// - `is_idle`: the client has no open connection.
 /// - `may_move`: this connection may move the client to a better group. A follow-up connection on
 ///   another port may not, because it must reach the same server as the client's earlier
 ///   connection.
-pub(crate) fn leaves_group(
-    groups: &Groups,
-    group: &Group,
+pub(crate) fn kept_group<'g>(
+    groups: &'g Groups,
+    id: StickId,
     (port, key): (Port, KeyRef<'_>),
     (is_idle, may_move): (bool, bool),
     now: Millis,
-) -> bool {
-    (group.settings.is_gone() && is_idle)
-        || (may_move
-            && (is_idle || group.settings.service.has_shared_keys())
-            && is_outranked(groups, group, port, key, now))
+) -> Option<&'g Group> {
+    let group = groups.of_stick(id).filter(|it| it.status().is_usable())?;
+    let may_move = may_move && (is_idle || group.settings.service.has_shared_keys());
+    let leaves = (group.settings.is_gone() && is_idle)
+        || (may_move && is_outranked(groups, group, port, key, now));
+    (!leaves).then_some(group)
 }
 
 /// Returns whether a new client has to wait for the groups' first health check results.

@@ -40,7 +40,7 @@ pub(crate) mod tests;
 
 pub(crate) use balance::{possible_groups, successor};
 pub(crate) use candidates::{
-    awaits_first_checks, candidates_for, is_outranked, is_refused_strictly, leaves_group,
+    awaits_first_checks, candidates_for, is_outranked, is_refused_strictly, kept_group,
 };
 pub use counts::Counts;
 pub(crate) use import::{ImportedStick, NotImported};
@@ -52,7 +52,7 @@ pub use open::{GroupPast, Position, Silence, Standing};
 pub(crate) use reasons::{exclusions, why_no_group};
 pub use route::{Client, EntryRef, Refusal, RouteRequest, Stale, Ticket, UsedEntry};
 pub(crate) use service_key::KeyParts;
-pub(crate) use shares::can_displace;
+pub(crate) use shares::evictable;
 pub use standalone::{Remaining, Settings, Table, TableCopy, save};
 pub(crate) use unsticky::Sticks;
 pub(crate) use visits::Visits;

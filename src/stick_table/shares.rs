@@ -7,6 +7,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use super::TableReader;
 use crate::config::{ServiceId, StickTableFull};
 use crate::groups::Groups;
 
@@ -45,10 +46,24 @@ pub(super) fn services_to_evict_from(
     largest_first(shares)
 }
 
-/// Returns whether a full table would evict a stick of another service for a new client of
-/// `service`. It does so even with `stick_table_full = "refuse"` if the other service has at least
-/// two sticks more.
-pub(crate) fn can_displace(groups: &Groups, service: ServiceId) -> bool {
+/// Returns the services from which a full `table` would evict a stick for a new client of
+/// `service`, each with its number of sticks.
+pub(crate) fn evictable(
+    table: &TableReader,
+    groups: &Groups,
+    service: ServiceId,
+) -> Vec<(ServiceId, u64)> {
+    let shares = match table {
+        TableReader::Standalone(table) => table.summaries.shares(),
+        TableReader::Replicated(_) => shares_of(groups),
+    };
+    let services = services_to_evict_from(service, shares.clone(), table.settings().full);
+    let shares = shares.iter().filter(|it| services.contains(&it.service));
+    shares.map(|it| (it.service, it.answered)).collect()
+}
+
+/// Estimates each service's sticks from its groups' counters. Sticks of removed groups are missed.
+fn shares_of(groups: &Groups) -> Vec<Share> {
     let mut sticks = BTreeMap::<ServiceId, u64>::new();
     for group in groups.iter() {
         *sticks.entry(group.service).or_default() += group.counters.sticks();
@@ -58,7 +73,7 @@ pub(crate) fn can_displace(groups: &Groups, service: ServiceId) -> bool {
         answered,
         unanswered: 0,
     });
-    !services_to_evict_from(service, shares.collect(), StickTableFull::Refuse).is_empty()
+    shares.collect()
 }
 
 /// Returns the services in descending order of their number of sticks. Sticks of UDP clients that

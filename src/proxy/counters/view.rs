@@ -10,8 +10,9 @@ use crate::groups::Groups;
 use crate::net::address::Port;
 use crate::net::movable_source::MovableSources;
 use crate::proxy::generation::Generation;
+use crate::proxy::service::Service;
 use crate::proxy::shared::Shared;
-use crate::proxy::{End, FailedSessions};
+use crate::proxy::{End, FailedSessions, shares};
 use crate::stick_table::ClientIp;
 
 use super::{Count, GroupTraffic, PortTraffic, WorkerCounters};
@@ -98,6 +99,13 @@ impl View {
             .client_rates
             .has_token(client, rate, shared.clock.now()))
         .then(|| (End::ClientRate, rate.to_string()))
+    }
+
+    /// Returns whether new clients of `service` must wait because of `max_connections`.
+    pub(crate) fn is_full_for(&self, service: &Service) -> bool {
+        let total = &self.shared.connections;
+        let excess = shares::excess_for(total, &self.in_force().services, service);
+        total.open() >= total.max() + excess.unwrap_or(0) + service.udp_finished()
     }
 
     /// Returns the number of open TCP connections and UDP sessions.

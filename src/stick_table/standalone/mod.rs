@@ -40,7 +40,7 @@ use crate::net::address::Port;
 use crate::util::clock::{Millis, in_ms};
 
 use super::balance::Balancer;
-use super::candidates::{awaits_first_checks, leaves_group};
+use super::candidates::{awaits_first_checks, kept_group};
 use super::counts::{Counts, GroupCounts};
 use super::listing::{ListedEntry, Moment, Shard as _, Sharded};
 use super::store::{KeyHasher, SHARDS, StoredEntry, shard_of};
@@ -285,17 +285,8 @@ impl Table {
         let is_valid = entry.is_valid(now, &shard.expirations);
         let may_move =
             matches!(request.client, Client::Key(_)) && entry.state == EntryState::Active;
-        let leaves = |group: &Group| {
-            leaves_group(
-                request.groups,
-                group,
-                (request.port, entry.key()),
-                (entry.open == 0, may_move),
-                now,
-            )
-        };
-        if let Some(group) =
-            usable(request.groups, entry.group).filter(|it| is_valid && !leaves(it))
+        let (client, state) = ((request.port, entry.key()), (entry.open == 0, may_move));
+        if is_valid && let Some(group) = kept_group(request.groups, entry.group, client, state, now)
         {
             if !group.serves(request.port) {
                 return refuse(shard, Refusal::NoTarget);

@@ -5,6 +5,9 @@ mod advice; // suggests a remedy for each kind of failed connection
 mod forecast; // predicts what would happen to a new connection
 mod keys; // finds the client's keys and sticks
 mod question; // parses which client, services and ports the request is about
+mod routing; // predicts the group of an admitted client
+#[cfg(test)]
+mod tests;
 
 use std::time::Duration;
 

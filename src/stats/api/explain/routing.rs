@@ -1,0 +1,252 @@
+//! Predicts which group an admitted client would get, and whether it could connect there.
+
+use super::Outcome;
+use super::forecast::{Forecast, Forecaster};
+use crate::config::Balance;
+use crate::groups::{Group, MAX_QUEUED, Status};
+use crate::net::address::Port;
+use crate::proxy::End;
+use crate::stick_table::listing::EntryView;
+use crate::stick_table::{
+    KeyRef, awaits_first_checks, candidates_for, evictable, exclusions, is_refused_strictly,
+    kept_group, possible_groups, why_no_group,
+};
+use crate::util::{counted, listed, shell_word};
+
+/// The maximum number of groups that a forecast names in one list.
+const MAX_GROUPS: usize = 5;
+
+/// Why a client needs a group.
+#[derive(PartialEq)]
+enum Cause {
+    NoStick,
+    LeavesGroup,
+    ConnectFailed,
+}
+
+impl Forecaster<'_> {
+    pub fn route(
+        &self,
+        forecast: &mut Forecast,
+        key: KeyRef<'_>,
+        stick: Option<&EntryView>,
+        port: Port,
+    ) {
+        let (groups, now) = (&self.generation.groups, self.sources.clock.now());
+        let Some(stick) = stick else {
+            if self.service.config.sticky {
+                forecast.note("it has no stick");
+            }
+            return self.choose(forecast, key, port, Cause::NoStick);
+        };
+        let state = (stick.connections == 0, !stick.provisional);
+        if let Some(group) = kept_group(groups, stick.group, (port, key), state, now) {
+            return self.stay(forecast, stick, group, port);
+        }
+        let leaves = |group: &Group, why| format!("it leaves {}, {why}", group.title());
+        forecast.note(match groups.of_stick(stick.group) {
+            None => "the group of its stick is no longer configured".to_owned(),
+            Some(it) if !it.status().is_usable() => format!("its stick has {}", with_status(it)),
+            Some(it) if it.settings.has_left() => leaves(it, "whose address has left (discover)"),
+            Some(it) => leaves(it, "since another comes first (failback, clients)"),
+        });
+        self.choose(forecast, key, port, Cause::LeavesGroup);
+    }
+
+    /// Adds the forecast for a known client whose stick points to the usable `group`.
+    fn stay(&self, forecast: &mut Forecast, stick: &EntryView, group: &Group, port: Port) {
+        let (groups, key) = (&self.generation.groups, stick.key.as_ref());
+        forecast.note(format!("its stick has {}", with_status(group)));
+        if !group.serves(port) {
+            let why = format!("that group {}", group.why_unserved(port));
+            return forecast.warn(Outcome::Refused, End::NoTarget, why);
+        }
+        if is_refused_strictly(groups, group, port, key) {
+            return self.choose(forecast, key, port, Cause::LeavesGroup);
+        }
+        self.take_slot(forecast, group);
+        if group.state().is_out_by_checks() && stick.connections == 0 {
+            forecast.note("if that server does not take the connection, the client moves");
+            let mut next = Forecast::default();
+            self.choose(&mut next, key, port, Cause::ConnectFailed);
+            next.outcome = next.outcome.min(Outcome::Doubtful);
+            return forecast.append("then ", next);
+        }
+        if self.connect(forecast, group, port) && !group.state().fails_checks {
+            return;
+        }
+        forecast.add(
+            Outcome::Doubtful,
+            if group.state().is_out_by_checks() {
+                "its open connections keep the client there"
+            } else if group.state().is_out_on_purpose {
+                "a drained group keeps its clients, even if its server is dead"
+            } else if group.settings.has_deciding_check() {
+                "the client stays there until a health check takes the group out"
+            } else {
+                "the client stays there, since the group has no health check"
+            },
+        );
+        let now = self.sources.clock.now();
+        if !candidates_for(groups, port, key, &[group.stick_id], now).is_empty() {
+            forecast.advise(format!(
+                "to move the group's clients: `tcpffee disable {}`",
+                shell_word(&group.settings.handle())
+            ));
+        }
+    }
+
+    fn warn_if_table_full(&self, forecast: &mut Forecast) {
+        let (table, groups) = (&self.sources.table, &self.generation.groups);
+        let max = table.settings().max_entries as u64;
+        // Return unless the stick table is full. A limit of 0 means that the cluster has not agreed
+        // on a limit yet.
+        if !(1..=table.entries()).contains(&max) {
+            return;
+        }
+        let services = evictable(table, groups, self.service.config.id);
+        let open = |id| self.generation.service(id).map_or(0, |it| it.load.open());
+        let has_idle = |&(id, sticks): &_| sticks > open(id) as u64;
+        let (outcome, result) = if services.is_empty() {
+            (Outcome::Refused, "")
+        } else if services.iter().any(has_idle) {
+            let result = ", so a client without connections has to give way";
+            (Outcome::Served, result)
+        } else {
+            let result = ", and no client with a connection gives way";
+            (Outcome::Doubtful, result)
+        };
+        let line = format!("the stick table is full (stick_table_max_entries = {max}){result}");
+        forecast.warn(outcome, End::TableFull, line);
+    }
+
+    /// Adds the forecast for a client that needs a new group.
+    fn choose(&self, forecast: &mut Forecast, key: KeyRef<'_>, port: Port, cause: Cause) {
+        let (groups, config) = (&self.generation.groups, &self.service.config);
+        let now = self.sources.clock.now();
+        if awaits_first_checks(groups, port, key) {
+            return forecast.add(
+                Outcome::Waits,
+                "it waits for the first results of the health checks",
+            );
+        }
+        let balance = match self.cluster() {
+            Some(it) if it.node.phase().is_alone() => Balance::Hash,
+            _ => config.balance,
+        };
+        let possible = possible_groups(balance, groups, port, key, now);
+        if cause == Cause::NoStick && config.sticky && !possible.is_empty() {
+            self.warn_if_table_full(forecast);
+            if forecast.outcome == Outcome::Refused {
+                return;
+            }
+        }
+        let labels = listed(possible.iter().map(|it| it.label()), MAX_GROUPS);
+        match possible[..] {
+            [] => forecast.warn(
+                Outcome::Refused,
+                End::NoGroup,
+                why_no_group(groups, port, key, &self.rule()),
+            ),
+            [_] => forecast.note(format!("it would get group {labels}")),
+            _ => forecast.note(format!(
+                "it would get one of the groups {labels} (balance = \"{balance}\")"
+            )),
+        }
+        if let Some(first) = possible.first() {
+            self.take_slot(forecast, first);
+        }
+        if possible
+            .iter()
+            .all(|it| it.health.failed_checks().is_some())
+        {
+            for group in possible.iter().take(MAX_GROUPS) {
+                forecast.add(
+                    Outcome::Doubtful,
+                    format!("{} has failed its last health check", group.title()),
+                );
+            }
+        }
+        let tried = Vec::from_iter(possible.iter().map(|it| it.stick_id));
+        let have_failed = possible.iter().all(|it| it.failure_at(port).is_some());
+        let mut spares = candidates_for(groups, port, key, &tried, now).into_iter();
+        let has_room = |it: &&Group| it.counters.slots.has_room();
+        if matches!(possible[..], [only] if !has_room(&only)) {
+            for spare in spares.clone().filter(has_room).take(MAX_GROUPS) {
+                forecast.note(format!("from the queue it may move to {}", spare.title()));
+            }
+        }
+        if let Some(spare) = spares.find(|it| have_failed && it.failure_at(port).is_none()) {
+            forecast.note(format!(
+                "the last connect there failed; if this one does too, {} takes the client",
+                spare.title()
+            ));
+        } else if have_failed {
+            for group in possible.iter().take(MAX_GROUPS) {
+                self.connect(forecast, group, port);
+            }
+        }
+        if cause == Cause::ConnectFailed {
+            return;
+        }
+        let out = exclusions(groups, port, key, now);
+        for (group, why) in out.iter().take(MAX_GROUPS) {
+            forecast.note(format!("{} {why}", group.title()));
+        }
+        if out.len() > MAX_GROUPS {
+            forecast.note(format!(
+                "also out: {}",
+                counted((out.len() - MAX_GROUPS) as u64, "other group")
+            ));
+        }
+    }
+
+    fn take_slot(&self, forecast: &mut Forecast, group: &Group) {
+        let slots = &group.counters.slots;
+        if let Some(max) = group.max_connections.filter(|_| !slots.has_room()) {
+            let outcome = if slots.queued() < MAX_QUEUED as u64 {
+                Outcome::Waits
+            } else {
+                Outcome::Refused
+            };
+            let line = format!(
+                "{} is full (max_connections = {max}), with {} in its queue",
+                group.title(),
+                slots.queued()
+            );
+            self.warn_of_limit(forecast, outcome, End::GroupFull, line);
+        }
+    }
+
+    /// Adds a warning if the last connect to the group's target for `port` has failed. Returns
+    /// `true` if there is no such failure.
+    fn connect(&self, forecast: &mut Forecast, group: &Group, port: Port) -> bool {
+        let Some((failure, target)) = group
+            .failure_at(port)
+            .and_then(|it| Some((it, group.targets.get(port)?)))
+        else {
+            return true;
+        };
+        let end = if failure.is_silence() {
+            End::ConnectTimeout
+        } else {
+            End::ConnectFailed
+        };
+        forecast.warn(
+            Outcome::Doubtful,
+            end,
+            format!(
+                "the last connect to {} failed: {}",
+                target.configured, failure.error
+            ),
+        );
+        false
+    }
+}
+
+fn with_status(group: &Group) -> String {
+    match group.status() {
+        Status::Up => format!("{}, which is Up", group.title()),
+        status => format!("{}, which is {status}: {}", group.title(), group.reason()),
+    }
+}
