@@ -95,12 +95,12 @@ struct Listener {
     /// The service and the latest configuration that still had this port. Clients that are still
     /// queued when the port closes are routed by this configuration, because the newer one has no
     /// targets for the port.
-    generation: Rc<ServiceView>,
+    view: Rc<ServiceView>,
 }
 
 impl Listener {
     fn view(&self, cx: &Context) -> Rc<ServiceView> {
-        cx.generation_for(Port::Tcp(self.address.port()), &self.generation)
+        cx.generation_for(Port::Tcp(self.address.port()), &self.view)
     }
 
     fn may_be_movable(&self, cx: &Context) -> bool {
@@ -377,7 +377,7 @@ impl Listeners {
                 continue;
             }
             if let Some(service) = service_of(generation, listener.address) {
-                listener.generation = Rc::clone(service);
+                listener.view = Rc::clone(service);
             }
             if listener.options != options {
                 self.tasks.push_back(ListenerTask::Update(index));
@@ -438,7 +438,7 @@ impl Listeners {
             early: EarlyData::new(),
             closes_at: None,
             is_closing: false,
-            generation: Rc::clone(service.unwrap_or(cx.generation.top_level_view())),
+            view: Rc::clone(service.unwrap_or(cx.generation.top_level_view())),
         });
     }
 

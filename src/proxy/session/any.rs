@@ -100,7 +100,7 @@ impl AnySession {
     }
 
     pub fn service(&self) -> &Arc<Service> {
-        either!(self, it => &it.generation.service)
+        either!(self, it => &it.view.service)
     }
 
     /// Returns whether this is a TCP connection that has not been connected to a server yet.
@@ -110,7 +110,7 @@ impl AnySession {
 
     /// Drops the session, which closes its sockets, and returns its service and configuration.
     pub fn into_view(self) -> Rc<ServiceView> {
-        either!(self, it => it.generation)
+        either!(self, it => it.view)
     }
 
     pub fn has(&self, need: &Need) -> bool {

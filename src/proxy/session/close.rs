@@ -108,7 +108,7 @@ impl<T: Transport> Session<T> {
             .as_ref()
             .map(|name| format!(" service={name}"));
         let group = self.group().map(|id| {
-            let groups = &self.generation.groups;
+            let groups = &self.view.groups;
             let group = groups.of_stick(id);
             group.map_or_else(
                 || groups.number_for(id).to_string(),

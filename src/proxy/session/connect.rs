@@ -48,7 +48,7 @@ impl<T: Transport> Session<T> {
         let before = self.assignment.replace(assignment);
         self.attempt = None;
         self.connecting = self.assigned_group().and_then(Connecting::to);
-        let number = self.generation.groups.number_for(assignment.group);
+        let number = self.view.groups.number_for(assignment.group);
         let cell = cx.cells.group(&cx.shared.cells, number);
         // Count a new connection for the group, unless the session was rerouted to the group that
         // it already had.
@@ -96,7 +96,7 @@ impl<T: Transport> Session<T> {
                 match attempt.map(|attempt| (&attempt.endpoint, attempt.deadline)) {
                     Some((Endpoint::Unix(path), deadline)) if cx.now < deadline => {
                         let path = path.clone();
-                        let generation = Rc::clone(&self.generation);
+                        let generation = Rc::clone(&self.view);
                         let upstream = self.upstream(&generation).ok_or(End::NoTarget)?;
                         self.connect_to_unix(cx, &upstream, &path, since)
                     }
@@ -109,7 +109,7 @@ impl<T: Transport> Session<T> {
     /// Starts to connect a session that already has its group, and need not wait for that group's
     /// `max_connections`.
     pub(super) fn start_connect(&mut self, cx: &mut Context) -> Step {
-        let generation = Rc::clone(&self.generation);
+        let generation = Rc::clone(&self.view);
         let upstream = self.upstream(&generation);
         let upstream = upstream.filter(|upstream| upstream.target.has_endpoint());
         let upstream = upstream.ok_or(End::NoTarget)?;
@@ -264,7 +264,7 @@ impl<T: Transport> Session<T> {
         let State::Connecting { started, .. } = self.state else {
             return Ok(());
         };
-        let generation = Rc::clone(&self.generation);
+        let generation = Rc::clone(&self.view);
         let upstream = self.upstream(&generation).ok_or(End::NoTarget)?;
         let address = self.attempt.as_deref().and_then(Attempt::address);
         let (Some(target), Some(address)) = (&mut self.target, address) else {
@@ -283,7 +283,7 @@ impl<T: Transport> Session<T> {
 
     /// Handles a connect to one address that has timed out.
     pub(super) fn connect_timeout(&mut self, cx: &mut Context) -> Step {
-        let generation = Rc::clone(&self.generation);
+        let generation = Rc::clone(&self.view);
         let upstream = self.upstream(&generation).ok_or(End::NoTarget)?;
         self.address_failed(cx, &upstream, Fault::Target(Errno::TIMEDOUT))
     }

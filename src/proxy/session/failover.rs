@@ -294,7 +294,7 @@ impl<T: Transport> Session<T> {
     /// failed. If the client must keep its group, the session continues with its current target.
     pub(super) fn leave_group(&mut self, cx: &mut Context) -> Step {
         let failed = self.assignment.take().ok_or(End::NoGroup)?;
-        self.generation = self.generation_in_force(cx);
+        self.view = self.generation_in_force(cx);
         let moved = self.ask_for_another(cx, failed, End::TargetLost);
         if self.follow_move(cx, moved)? {
             return Ok(());

@@ -74,7 +74,7 @@ impl<T: Transport> Session<T> {
     }
 
     fn own_group(&self) -> Option<&Group> {
-        self.generation.groups.of_stick(self.group()?)
+        self.view.groups.of_stick(self.group()?)
     }
 
     pub(super) fn note_failure(&self, cx: &Context, end: End, cause: String) {

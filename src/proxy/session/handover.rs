@@ -284,15 +284,13 @@ impl<T: HandedTransport> Session<T> {
             group.counters.slots.count_existing();
             self.slot = Some(Box::new((group.stick_id, Arc::clone(&group.counters))));
         }
-        cx.shared
-            .connections
-            .count_existing(&self.generation.service);
+        cx.shared.connections.count_existing(&self.view.service);
         self.enter(cx, handed.stage)
             .map_err(|end| io::Error::other(end.explanation()))
     }
 
     fn adopt_assignment(&mut self, cx: &mut Context, handed: &HandedAssignment) {
-        let number = self.generation.groups.number_for(handed.stick_id);
+        let number = self.view.groups.number_for(handed.stick_id);
         let stick = match &handed.entry {
             Some(entry) => cx
                 .shared
@@ -361,7 +359,7 @@ impl<T: HandedTransport> Session<T> {
         let mut attempt = Attempt::new(endpoint, handed.addresses_left, handed.deadline);
         if let Some(address) = attempt.address().filter(|_| handed.binds_client) {
             attempt.affinity = Affinity::Bound;
-            if let Some(upstream) = self.upstream(&self.generation)
+            if let Some(upstream) = self.upstream(&self.view)
                 && T::connected(self).is_some()
             {
                 let claimed = upstream.claim(self.client_ip().ip(), address, None);

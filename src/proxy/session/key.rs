@@ -110,9 +110,9 @@ impl<T: Transport> Session<T> {
 
     fn set_key(&mut self, cx: &Context, message: Option<&[u8]>) {
         let (rule, ip) = (self.key_rule(cx), self.client_ip());
-        let has_address =
-            self.generation
-                .key_has_address(self.config().id, &rule, ip, message.is_some());
+        let has_address = self
+            .view
+            .key_has_address(self.config().id, &rule, ip, message.is_some());
         self.message_key = match (&self.config().name, has_address, message) {
             (None, true, None) => MessageKey::None,
             (None, true, Some(message)) => MessageKey::Slice(message.into()),
@@ -132,7 +132,7 @@ impl<T: Transport> Session<T> {
     /// Returns a usable group of the session's service whose target has the IP address of `server`.
     /// Prefers a group whose target port also matches.
     fn group_with(&self, server: SocketAddr) -> Option<StickId> {
-        let groups = self.generation.groups.of_service(self.config().id);
+        let groups = self.view.groups.of_service(self.config().id);
         let usable = groups.filter(|group| group.status().is_usable() && !group.settings.is_gone());
         let at_host = usable.filter_map(|group| {
             let addresses = group.targets.get(self.listened())?.addresses();
@@ -144,7 +144,7 @@ impl<T: Transport> Session<T> {
 
     /// Returns the client's address as keys use it, with an IPv6 address cut to `key_ipv6_prefix`.
     pub(super) fn client_ip(&self) -> ClientIp {
-        let prefix = self.generation.config.key_ipv6_prefix;
+        let prefix = self.view.config.key_ipv6_prefix;
         ClientIp::new(self.client_address.ip(), prefix)
     }
 

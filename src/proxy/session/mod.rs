@@ -221,7 +221,7 @@ pub struct Session<T: Transport> {
     target: Option<Stream>,
     /// The configuration and service that routed this session. Before routing, they are the ones
     /// that accepted the session.
-    generation: Rc<ServiceView>,
+    view: Rc<ServiceView>,
     /// Whether the session is in the worker's ready list, which runs it again without waiting for
     /// an event.
     is_ready: bool,
@@ -320,7 +320,7 @@ impl<T: Transport> Session<T> {
         transport: T,
         client_address: SocketAddr,
         port: Port,
-        generation: Rc<ServiceView>,
+        view: Rc<ServiceView>,
     ) -> Session<T> {
         Session {
             id,
@@ -328,7 +328,7 @@ impl<T: Transport> Session<T> {
             claim: None,
             transport,
             target: None,
-            generation,
+            view,
             is_ready: false,
             accepted: cx.now,
             client_address,
@@ -443,18 +443,18 @@ impl<T: Transport> Session<T> {
     /// Returns the configuration that should route this session now. That is the current
     /// configuration, unless a reload has removed the session's port from its service.
     fn generation_in_force(&self, cx: &Context) -> Rc<ServiceView> {
-        cx.generation_for(self.listened(), &self.generation)
+        cx.generation_for(self.listened(), &self.view)
     }
 
     /// Returns the settings of the session's service, as they were when the session was routed.
     pub(super) fn config(&self) -> &ServiceSettings {
-        &self.generation.service.config
+        &self.view.service.config
     }
 
     /// Returns the session's service from the current configuration. If a reload has removed the
     /// service, returns the session's own copy.
     fn service_in_force<'s>(&'s self, cx: &'s Context) -> &'s Service {
-        let own = &self.generation.service;
+        let own = &self.view.service;
         cx.generation.service(own.config.id).unwrap_or(own)
     }
 
@@ -495,7 +495,7 @@ impl<T: Transport> Session<T> {
     /// Returns the group that the stick table has chosen, from the configuration that routed the
     /// session.
     fn assigned_group(&self) -> Option<&Group> {
-        self.generation.groups.of_stick(self.assignment?.group)
+        self.view.groups.of_stick(self.assignment?.group)
     }
 
     /// Returns the session's assigned group. If it has none, returns the last group that it failed

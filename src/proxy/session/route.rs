@@ -27,7 +27,7 @@ const FIRST_CHECKS_POLL: Duration = Duration::from_millis(10);
 impl<T: Transport> Session<T> {
     /// Queries the stick table for the client's group, and connects to that group.
     pub(super) fn route(&mut self, cx: &mut Context) -> Step {
-        self.generation = self.generation_in_force(cx);
+        self.view = self.generation_in_force(cx);
         let (sticks, request) = (&cx.shared.sticks, self.request(cx));
         let route = if self.config().sticky {
             sticks.route(&request)
@@ -59,7 +59,7 @@ impl<T: Transport> Session<T> {
     }
 
     fn is_refused_strictly(&self, assignment: Assignment) -> bool {
-        let groups = &self.generation.groups;
+        let groups = &self.view.groups;
         let refuses = |group| is_refused_strictly(groups, group, self.listened(), self.key());
         self.config().strict_clients && groups.of_stick(assignment.group).is_some_and(refuses)
     }
@@ -69,7 +69,7 @@ impl<T: Transport> Session<T> {
     /// stick moves once the last connection to its current group is reset. The wait is limited to
     /// `connect_timeout`.
     fn awaits_failback(&self, cx: &Context, assignment: Assignment) -> bool {
-        let groups = &self.generation.groups;
+        let groups = &self.view.groups;
         groups.has_preferences()
             && groups
                 .of_stick(assignment.group)
@@ -142,7 +142,7 @@ impl<T: Transport> Session<T> {
         // joined a cluster may have changed its groups' stick ids during the wait.
         let in_force = self.generation_in_force(cx);
         if matches!(route, Route::Group(it) if in_force.groups.of_stick(it.group).is_some()) {
-            self.generation = in_force;
+            self.view = in_force;
         }
         self.follow(cx, route)
     }
@@ -165,11 +165,11 @@ impl<T: Transport> Session<T> {
         RouteRequest {
             client: self.client(),
             port: self.listened(),
-            groups: &self.generation.groups,
+            groups: &self.view.groups,
             slot_in: self
                 .slot
                 .as_deref()
-                .map(|(group, _)| self.generation.groups.number_for(*group)),
+                .map(|(group, _)| self.view.groups.number_for(*group)),
             ticket: Ticket {
                 worker: cx.index as u32,
                 token: self.id.to_u64(),

@@ -22,7 +22,7 @@ impl<T: Transport> Session<T> {
     /// trying another group instead.
     pub(super) fn take_slot(&mut self, cx: &mut Context, group: StickId) -> Step<bool> {
         let waiter = self.waiter(cx);
-        let generation = Rc::clone(&self.generation);
+        let generation = Rc::clone(&self.view);
         let group = generation.groups.of_stick(group);
         if let (Some((_, taken)), Some(group)) = (self.slot.as_deref(), group)
             && Arc::ptr_eq(taken, &group.counters)
@@ -145,7 +145,7 @@ impl<T: Transport> Session<T> {
             // stick table may remove a stick that no connection uses.
             return self.route(cx);
         }
-        self.generation = generation;
+        self.view = generation;
         self.start_connect(cx)
     }
 
@@ -193,7 +193,7 @@ impl<T: Transport> Session<T> {
         }
         self.release_slot(cx);
         self.assignment = None;
-        self.generation = generation;
+        self.view = generation;
         let sticks = &cx.shared.sticks;
         let moved = sticks.cannot_serve(&self.request(cx), assignment, &passed_over);
         if !self.follow_move(cx, moved)? {

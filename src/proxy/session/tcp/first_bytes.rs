@@ -152,7 +152,7 @@ impl Session<Tcp> {
     /// Returns whether the PROXY protocol header is optional for this peer, and no header signature
     /// has arrived.
     fn may_lack_header(&self) -> bool {
-        self.generation
+        self.view
             .service
             .optional_balancers
             .contains(self.client_address.ip())

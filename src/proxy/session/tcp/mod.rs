@@ -115,8 +115,8 @@ impl Session<Tcp> {
     /// socket may be read at once, and `early` is then called with whether anything had arrived.
     pub fn begin(&mut self, cx: &mut Context, early: Option<impl FnOnce(bool)>) -> Step {
         self.port_cell.accepted.add(1);
-        let service = &self.generation.service;
-        if service.config.tcp_keepalive != self.generation.config.top_level().tcp_keepalive {
+        let service = &self.view.service;
+        if service.config.tcp_keepalive != self.view.config.top_level().tcp_keepalive {
             // Override the top-level keep-alive time that the socket inherited from its listener.
             // Ignore errors, because a dead socket needs no probes.
             let _ = set_keepalive(&self.transport.client.socket, service.config.tcp_keepalive);

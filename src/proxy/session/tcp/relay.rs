@@ -133,7 +133,7 @@ impl Session<Tcp> {
         let State::Own(Stage::Relaying(relay)) = &mut self.state else {
             return Ok(());
         };
-        let config = &self.generation.service.config;
+        let config = &self.view.service.config;
         if !relay.has_keepalive && relay.keepalive_due() <= now {
             relay.has_keepalive = true;
             if let Some(target) = self.target.as_ref().filter(|_| !is_probing) {

@@ -77,7 +77,7 @@ impl Session<Udp> {
         // recovered.
         if self.transport.server.phase == Phase::Trial
             && self.transport.server.responses.is_none()
-            && let Some(upstream) = self.upstream(&self.generation)
+            && let Some(upstream) = self.upstream(&self.view)
         {
             upstream.group.note_success(upstream.target, cx.now);
         }
@@ -113,7 +113,7 @@ impl Session<Udp> {
     /// that the server is alive. If the target is a host name, also makes the client's next
     /// connections go to the same address, unless this is the session's last answer.
     fn share_answer(&mut self, cx: &mut Context, is_last: bool) {
-        let generation = Rc::clone(&self.generation);
+        let generation = Rc::clone(&self.view);
         let Some(upstream) = self.upstream(&generation) else {
             return;
         };
@@ -133,7 +133,7 @@ impl Session<Udp> {
     /// within `patience`. Does nothing if the target has answered other sessions in that time.
     pub(super) fn note_no_answer(&self, cx: &Context, patience: Duration) {
         let (server, port) = (&self.transport.server, self.listened());
-        let Some(upstream) = self.upstream(&self.generation) else {
+        let Some(upstream) = self.upstream(&self.view) else {
             return;
         };
         let (group, began) = (upstream.group, server.exchange.connected());
@@ -197,7 +197,7 @@ impl Session<Udp> {
             cx.reactor.arm_by(self.id, since + FURTHER_ERRORS);
             return Ok(());
         }
-        let generation = Rc::clone(&self.generation);
+        let generation = Rc::clone(&self.view);
         let upstream = self.upstream(&generation).ok_or(End::UdpRefused)?;
         let is_answered = self.transport.server.exchange.last_answer().is_some();
         let attempt = self.attempt.as_mut().ok_or(End::UdpRefused)?;

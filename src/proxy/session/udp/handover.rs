@@ -108,7 +108,7 @@ impl HandedTransport for Udp {
 
     fn enter(session: &mut Session<Udp>, cx: &mut Context) -> Step {
         session.register(cx);
-        let generation = Rc::clone(&session.generation);
+        let generation = Rc::clone(&session.view);
         let last_answer = session.transport.server.exchange.last_answer();
         if let (Some(upstream), Some(at)) = (session.upstream(&generation), last_answer) {
             upstream.target.state.udp.note_answer(at);

@@ -223,7 +223,7 @@ impl Session<Udp> {
         {
             self.take_key_of_datagram(cx, &part, first.bytes);
         }
-        let (service, client) = (&self.generation.service, self.limited_client());
+        let (service, client) = (&self.view.service, self.limited_client());
         let max = service.config.max_connections_per_client;
         if max.is_some_and(|max| cx.shared.clients.count(client) >= max)
             && service.access.admits(self.client_address.ip())
@@ -244,8 +244,8 @@ impl Session<Udp> {
             self.stop_forwarding(cx);
         }
         (self.target, self.tried, self.transport.asked) = Default::default();
-        self.generation = self.generation_in_force(cx);
-        if self.generation.groups.of_stick(group).is_none() {
+        self.view = self.generation_in_force(cx);
+        if self.view.groups.of_stick(group).is_none() {
             return self.route(cx); // a reload has just removed the group
         }
         self.connect(cx, Assignment::without_entry(group))
@@ -285,7 +285,7 @@ impl Session<Udp> {
         self.transport.last_datagram = at;
         cx.udp_table.rank(
             &cx.shared.udp,
-            &self.generation.service,
+            &self.view.service,
             self.id,
             self.rank(at),
             (self.client_address.ip(), self.port),
@@ -394,7 +394,7 @@ impl Transport for Udp {
         }
         session.transport.port_tries += 1;
         cx.udp_table
-            .note_shortage(&cx.shared.udp, &session.generation.service, cx.now);
+            .note_shortage(&cx.shared.udp, &session.view.service, cx.now);
         session.pause(cx, cx.now + Duration::from_millis(1), AfterPause::Connect)?;
         Ok(true)
     }
@@ -458,12 +458,8 @@ impl Transport for Udp {
         cx.count_dropped(client.queue.undelivered().count());
         client.queue.clear(&cx.shared.buffered);
         let addresses = (session.client_address, client.local, client.tag);
-        cx.udp_table.remove(
-            &cx.shared.udp,
-            &session.generation.service,
-            addresses,
-            session.id,
-        );
+        cx.udp_table
+            .remove(&cx.shared.udp, &session.view.service, addresses, session.id);
         client.port.sessions.fetch_sub(1, Ordering::SeqCst);
     }
 }

@@ -234,7 +234,7 @@ impl Session<Udp> {
         if has_choice && !is_recent(exchange.last_answer(), cx.now) {
             self.claim = None;
         }
-        let (group, upstream) = (self.group_in_force(cx), self.upstream(&self.generation));
+        let (group, upstream) = (self.group_in_force(cx), self.upstream(&self.view));
         let history = upstream.map(|it| &it.target.state.udp);
         let failing = group
             .filter(|it| it.state().may_be_dead)
@@ -311,7 +311,7 @@ impl Session<Udp> {
                 .config
                 .service_at(Protocol::Udp, self.transport.local)
         };
-        self.generation.number != cx.generation.number
+        self.view.number != cx.generation.number
             && owner().is_some_and(|it| it.id != self.config().id)
     }
 
