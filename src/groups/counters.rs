@@ -58,8 +58,8 @@ pub struct GroupCounters {
     /// from the start.
     up_since_ms: AtomicU64,
     disables: StateCell,
-    /// Whether this process has had a client's connection to the group.
-    has_served: AtomicBool,
+    /// Whether this process has connected a client to the group while the group's checks passed.
+    pub(super) has_served: AtomicBool,
     /// When the server last accepted a client's connection although health checks could not reach
     /// it, in [`Millis`]. It is 0 if that never happened.
     reached_at_ms: AtomicU64,
@@ -274,13 +274,7 @@ impl GroupCounters {
         self.connections[worker].fetch_add(by, Ordering::Relaxed);
         if by < 0 {
             self.connection_watchers.notify();
-        } else if !self.has_served() {
-            self.has_served.store(true, Ordering::Relaxed);
         }
-    }
-
-    pub(crate) fn has_served(&self) -> bool {
-        self.has_served.load(Ordering::Relaxed)
     }
 
     /// Returns the number of open connections to the group, summed over all workers.

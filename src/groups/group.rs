@@ -2,11 +2,12 @@
 
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::{
-    GroupCounters, HOLD_REASON, SharedStatus, Status, StatusOverride, StickId, Target, Targets,
-    override_reason,
+    FirstCheck, GroupCounters, HOLD_REASON, SharedStatus, Status, StatusOverride, StickId, Target,
+    Targets, override_reason,
 };
 use crate::config::addresses::plain_name;
 use crate::config::{
@@ -107,6 +108,22 @@ impl Group {
     /// checks' status, and the status that the cluster has agreed on.
     pub fn status(&self) -> Status {
         self.state().status
+    }
+
+    /// Returns whether the last run of each of the group's health checks has passed on this node.
+    pub(crate) fn passes_here(&self) -> bool {
+        self.health.first_check() == FirstCheck::Passed && self.health.failed_checks().is_none()
+    }
+
+    /// Returns whether this process has connected a client to the group while its checks passed.
+    pub(crate) fn has_served(&self) -> bool {
+        self.counters.has_served.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn note_served(&self) {
+        if !self.has_served() && self.passes_here() {
+            self.counters.has_served.store(true, Ordering::Relaxed);
+        }
     }
 
     /// Returns the time since which neither health checks nor a client's connect have reached the

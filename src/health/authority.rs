@@ -42,7 +42,7 @@ pub(crate) enum Source {
     Standalone,
     /// The verdicts of the previous process count, until the first health-check votes arrive.
     Restored,
-    /// The nodes' health-check votes count. They last began to arrive at this time.
+    /// The nodes' health-check votes count. The time is the end of their last interruption.
     Votes(Millis),
     /// This node's own results count, because it serves without a leader.
     Alone,

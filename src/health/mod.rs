@@ -54,7 +54,7 @@ use scheduler::{Change, Reloaded};
 use votes::{HealthVotes, VoteThread};
 
 pub(crate) use authority::TableFacts;
-pub(crate) use checks::{Checks, ClusterIds, Fall, SaveMode, SharedChecks};
+pub(crate) use checks::{Checks, ClusterIds, SaveMode, SharedChecks};
 pub use checks::{HandedChecks, OnChange};
 pub use history::{CheckResult, Durations};
 pub use plan::Plan;
@@ -189,6 +189,10 @@ impl Prepared {
             self.saver.save(current);
         }
         Ok(())
+    }
+
+    pub(crate) fn checks(&self) -> &Checks {
+        &self.checks
     }
 
     /// Returns the plan that these checks were prepared from.

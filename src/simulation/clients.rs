@@ -8,7 +8,7 @@ use super::files::Server;
 use super::history::Visit;
 use super::servers::Probe;
 use super::world::{EXPIRATION_MS, STEP_MS, World};
-use crate::groups::{Groups, StickId};
+use crate::groups::{Group, Groups, StickId};
 use crate::net::address::Port;
 use crate::stick_table::route::{Assignment, Route, StickTable};
 use crate::stick_table::tests::fixtures::{self, OTHER_PORT, PORT};
@@ -567,11 +567,7 @@ impl World {
             return;
         }
         self.history.visits_alone += usize::from(host.node.phase().is_alone());
-        host.with_group(attempt.server, |it| {
-            // Mark the group as used. The number of its open connections is not modelled.
-            it.counters.add_connections(0, 1);
-            it.counters.add_connections(0, -1);
-        });
+        host.with_group(attempt.server, Group::note_served);
         self.check_use(number, attempt.server);
         let visit = self.history.began(Visit {
             key: attempt.key,

@@ -192,15 +192,17 @@ impl Host {
         let votes = SharedVotes::in_phase(machine.id, node.shared_phase());
         runtime.votes.get_or_init(|| votes.clone());
         let table = TableReader::Replicated(Arc::clone(&node));
+        let failover = Failover::new(
+            table,
+            KeyType::Ip,
+            &proxy.checks.read(),
+            Index(machine.stored_index),
+            Arc::default(),
+        );
         Host {
             state: machine::machine(Arc::clone(&replica), machine.id, Box::new(())),
             sync: Synchronizer::new(Arc::clone(&link), registry, votes.clone(), old.is_some()),
-            failover: Failover::new(
-                table,
-                KeyType::Ip,
-                Index(machine.stored_index),
-                Arc::default(),
-            ),
+            failover,
             votes: VoteMember::start(votes, boot, Arc::clone(&proxy.checks), now),
             checks_due: now,
             is_review_due: false,

@@ -136,6 +136,11 @@ fn fail_in_storm(world: &mut World, server: Server) {
     world.run(VERDICT_MS);
     world.keys = CLIENTS;
     expect_left(world, server, LEAVE_MS);
+    if !has_primary(world) {
+        // Accept both outcomes, because all nodes may have restarted before the verdict.
+        enable(world, server);
+        return world.set_outage(server, Outage::default());
+    }
     bring_back(world, server, VERDICT_MS);
 }
 
@@ -239,13 +244,18 @@ pub fn fail_in_upgrade(world: &mut World, server: Server) {
     bring_back(world, server, VERDICT_MS);
 }
 
-/// A server fails while all nodes restart, and other servers get its clients.
+/// A server fails while all nodes restart, and other servers get its clients. Only a primary must
+/// then be held.
 pub fn fail_in_restart(world: &mut World, server: Server) {
     fail(world, server, None);
     restart(world);
     expect_left(world, server, VERDICT_MS + LEAVE_MS);
     new_client(world, 0);
-    bring_back(world, server, VERDICT_MS);
+    if has_primary(world) {
+        bring_back(world, server, VERDICT_MS);
+    } else {
+        world.set_outage(server, Outage::default());
+    }
 }
 
 /// A server boots later than the nodes. No client connects meanwhile, so it must not be held.
@@ -286,6 +296,10 @@ fn hosts(world: &World) -> Vec<usize> {
     (0..world.hosts.len())
         .filter(|&it| world.is_up(it))
         .collect()
+}
+
+fn has_primary(world: &World) -> bool {
+    world.odds.has_backups || world.odds.is_for_everybody
 }
 
 fn pause(world: &mut World, at_most_ms: u64) {

@@ -5,7 +5,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use crate::config::{Balance, GroupId};
-use crate::groups::{FirstCheck, Group, GroupCounters, Groups, Measure, StickId, Turns};
+use crate::groups::{Group, GroupCounters, Groups, Measure, StickId, Turns};
 use crate::net::address::Port;
 use crate::util::clock::Millis;
 use crate::util::locks::Lock;
@@ -447,10 +447,9 @@ pub(crate) fn successor<'g>(
     key: KeyRef<'_>,
     now: Millis,
 ) -> Option<&'g Group> {
-    let is_doubtful = |it: &&Group| {
-        it.health.first_check() != FirstCheck::Passed || it.health.failed_checks().is_some()
-    };
-    let doubtful = groups.of_service(from.service).filter(is_doubtful);
+    let doubtful = groups
+        .of_service(from.service)
+        .filter(|it| !it.passes_here());
     let passed_over = Vec::from_iter(doubtful.chain([from]).map(|it| it.stick_id));
     let (balancer, balance) = (Balancer::default(), from.settings.service.balance);
     let mut ports = from.targets.firsts();

@@ -241,6 +241,7 @@ impl<'a> Starting<'a> {
         let failover = Failover::new(
             mode.table_reader(),
             start.environment.key_type,
+            self.checks.checks(),
             stored,
             Arc::clone(&event_log),
         );

@@ -9,10 +9,10 @@ use log::Level;
 use tcpffee_raft::ids::Index;
 
 use super::groups::{GroupManager, Process};
-use crate::config::{KeyType, ProcessSettings, ServiceId, ServiceSettings};
+use crate::config::{GroupId, KeyType, ProcessSettings, ServiceId, ServiceSettings};
 use crate::groups::state::batch;
-use crate::groups::{Group, Groups, StickId};
-use crate::health::Fall;
+use crate::groups::{Group, Groups, Status, StickId};
+use crate::health::Checks;
 use crate::stick_table::replicated::node::Sending;
 use crate::stick_table::{Key, KeyParts, TableReader, successor};
 use crate::util::clock::Millis;
@@ -26,9 +26,9 @@ pub(crate) struct Failover {
     event_log: Arc<EventLog>,
     /// For each `key = "everybody"` service, the group that its stick pointed to at the last poll.
     active: HashMap<ServiceId, StickId>,
-    /// The groups that the stick of a `key = "everybody"` service has left since the start.
-    replaced: HashSet<StickId>,
-    /// The index of the Raft log up to which this node has taken note of holds and `enable` orders.
+    /// The groups that were working before the restart, until the primaries among them are found.
+    worked_before: HashSet<GroupId>,
+    /// The index of the Raft log up to which this node has taken note of `enable` orders.
     orders_seen: Index,
     /// In a cluster, tracks the failover operations that have been proposed to the Raft log.
     moves: Sending,
@@ -40,6 +40,7 @@ impl Failover {
     pub fn new(
         table: TableReader,
         key_type: KeyType,
+        restored: &Checks,
         stored: Index,
         event_log: Arc<EventLog>,
     ) -> Failover {
@@ -48,7 +49,7 @@ impl Failover {
             key_type,
             event_log,
             active: HashMap::new(),
-            replaced: HashSet::new(),
+            worked_before: restored.passed_before_restart(),
             orders_seen: stored,
             moves: Sending::default(),
         }
@@ -64,20 +65,21 @@ impl Failover {
 
     pub fn step(&mut self, process: &dyn Process, manager: &mut GroupManager) {
         let generation = process.in_force();
+        self.find_primaries(process);
         if !self.needs_polling(&generation.config) {
             return;
         }
         self.fail_over_shared_sticks(process);
         self.follow_orders(process);
         let falls = process.checks().write().checks().falls();
-        for (id, fall, status) in falls {
-            let Some(group) = generation.groups.get(id) else {
+        for fall in falls {
+            let Some(group) = generation.groups.get(fall.group) else {
                 continue;
             };
-            let mut others = generation.groups.of_service(group.service);
-            if fall == Fall::Seen || others.any(|it| self.has_replaced(it, group, fall)) {
-                manager.hold(process, id, status);
-            } else if !process.checks().read().has_recovered(id) {
+            let mut others = alternatives(&generation.groups, group);
+            if !fall.is_in_restart || others.any(Group::has_served) {
+                manager.hold(process, group.id, fall.status);
+            } else if !fall.is_over {
                 continue;
             }
             forget_falls(process, group);
@@ -104,20 +106,42 @@ impl Failover {
         }
     }
 
-    /// Returns whether `other` has served clients in place of `group`, whose server has failed
-    /// across a restart. A standby that boots late has not been replaced by the active server.
-    fn has_replaced(&self, other: &Group, group: &Group, fall: Fall) -> bool {
-        let (service, rank) = (
-            &group.settings.service,
-            other.backup_rank().cmp(&group.backup_rank()),
+    /// Lets only primaries keep their passes from before the restart, as soon as the stick table is
+    /// loaded. A *primary* is the one group that got the clients. A standby, or one of several equal
+    /// servers, must not be held because it boots late.
+    fn find_primaries(&mut self, process: &dyn Process) {
+        if self.worked_before.is_empty()
+            || matches!(&self.table, TableReader::Replicated(node) if !node.has_table())
+        {
+            return;
+        }
+        let (worked, groups) = (
+            std::mem::take(&mut self.worked_before),
+            &process.in_force().groups,
         );
-        let stands_in = if self.is_for_everybody(service) {
-            self.replaced.contains(&group.stick_id) || (service.failback && rank.is_gt())
-        } else {
-            rank.is_gt() || (rank.is_eq() && fall != Fall::BeforeVerdict)
+        let was_up = |it: &&Group| worked.contains(&it.id) && it.intended_status() == Status::Up;
+        let is_manual = |it: &&Group| {
+            it.settings
+                .healthchecks
+                .iter()
+                .any(|it| it.rises_manually())
         };
-        let shares_clients = !other.settings.is_reserved() || group.settings.is_reserved();
-        stands_in && shares_clients && other.id != group.id && other.counters.has_served()
+        for group in worked
+            .iter()
+            .filter_map(|&it| groups.get(it))
+            .filter(is_manual)
+        {
+            let service = &group.settings.service;
+            let mut others = alternatives(groups, group).filter(was_up);
+            let is_primary = match self.stick_of_everybody(groups, service, process.now()) {
+                Some((_, active)) if active.id == group.id => true,
+                Some((_, active)) if was_up(&active) && !service.failback => false,
+                _ => others.all(|it| it.backup_rank() > group.backup_rank()),
+            };
+            if !is_primary {
+                forget_falls(process, group);
+            }
+        }
     }
 
     /// Moves the stick of each `key = "everybody"` service off a failed group, without waiting for
@@ -131,7 +155,7 @@ impl Failover {
             else {
                 continue;
             };
-            self.note_move(&generation.groups, from);
+            self.log_move(&generation.groups, from);
             let to = needs_failover(process, from)
                 .then(|| successor(&generation.groups, from, key.as_ref(), now));
             let Some(to) = to.flatten() else { continue };
@@ -169,16 +193,14 @@ impl Failover {
         Some((key, groups.of_stick(stick.group)?))
     }
 
-    /// Records a failover if the stick of a `key = "everybody"` service has moved to `group` since the
+    /// Logs a failover if the stick of a `key = "everybody"` service has moved to `group` since the
     /// last call.
-    fn note_move(&mut self, groups: &Groups, group: &Group) {
+    fn log_move(&mut self, groups: &Groups, group: &Group) {
         let before = self.active.insert(group.service, group.stick_id);
         if let Some(before) = before
             .filter(|it| *it != group.stick_id)
             .and_then(|it| groups.of_stick(it))
         {
-            self.replaced.retain(|&it| groups.of_stick(it).is_some());
-            self.replaced.insert(before.stick_id);
             let text = format!(
                 "everybody has moved from {} to {}",
                 before.title(),
@@ -192,6 +214,14 @@ impl Failover {
     fn is_for_everybody(&self, service: &ServiceSettings) -> bool {
         service.sticky && service.client_key(self.key_type).is_everybody()
     }
+}
+
+/// Returns the other groups of the service that have the same `clients` setting as `group`.
+fn alternatives<'g>(groups: &'g Groups, group: &'g Group) -> impl Iterator<Item = &'g Group> {
+    let others = groups
+        .of_service(group.service)
+        .filter(|it| it.id != group.id);
+    others.filter(|it| it.settings.clients == group.settings.clients)
 }
 
 /// Returns whether a stick must leave `group` because health checks have disabled the group or
@@ -212,7 +242,7 @@ pub(super) fn forget_falls(process: &dyn Process, group: &Group) {
         process.checks().write().checks().forget_falls(group.id);
         process.report_change(
             group.id,
-            "its health checks need no further hold",
+            "earlier failures of its checks are forgotten",
             Level::Debug,
         );
     });

@@ -139,16 +139,25 @@ fn a_server_that_is_enabled_while_it_fails_comes_back_when_it_passes() {
 const MANUAL: &str =
     "interval = 0.3, timeout = 0.3, fall = 2, rise = 'manual', fall_action = 'Disabled'";
 
-/// Serves a client, kills the proxy, and starts it again while `server` is stopped.
-fn restarted_without(server: &str, text: &str) -> Scene {
-    let mut scene = Scene::start(text);
+/// Returns a file in which "spare" is no backup.
+fn equals(service: &str) -> String {
+    file(service, MANUAL).replace(", backup = true", "")
+}
+
+fn wait_saved(scene: &Scene) {
     eventually("both passes are saved", || {
         let saved = std::fs::read_to_string(scene.proxy.state().health_path());
         saved.is_ok_and(|it| it.matches("passing").count() == 2)
     });
+}
+
+/// Serves a client at "a", stops the proxy, and starts it again while `server` is stopped.
+fn restarted_without(server: &str, text: &str) -> Scene {
+    let mut scene = Scene::start(text);
+    wait_saved(&scene);
+    scene.command("drain spare");
     assert_eq!(scene.ask(0, 5280), "a");
-    scene = scene.restart(text); // saves the stick
-    scene.proxy.kill9();
+    assert_eq!(scene.proxy.stop(), 0);
     scene.stop_server(server);
     scene.proxy = scene.proxy.start_again(&settings(&scene.block, text));
     scene
@@ -183,18 +192,39 @@ fn a_primary_that_fails_during_a_restart_is_held_once_the_spare_has_served() {
 
 #[test]
 fn a_failure_during_a_restart_is_remembered_through_further_restarts_and_upgrades() {
-    let text = file("", MANUAL);
-    let mut scene = restarted_without("a", &text);
-    scene.wait_status("main", "Disabled");
-    scene = scene.restart(&text);
-    scene.proxy.upgrade();
-    assert_main_stays_out(&mut scene);
+    for text in [file("", MANUAL), equals("key = 'everybody'")] {
+        let mut scene = restarted_without("a", &text);
+        scene.wait_status("main", "Disabled");
+        scene = scene.restart(&text);
+        scene.proxy.upgrade();
+        assert_main_stays_out(&mut scene);
+    }
 }
 
 #[test]
-fn a_primary_is_held_if_the_spare_has_served_before_the_verdict() {
-    let text = file("", &MANUAL.replace("fall = 2", "fall = 1000"));
-    assert_main_stays_out(&mut restarted_without("a", &text));
+fn after_a_restart_the_spare_gets_no_client_of_a_primary_before_the_verdict() {
+    let mut scene = restarted_without("a", &file("", &MANUAL.replace("fall = 2", "fall = 1000")));
+    scene.expect_reset(1, 5280);
+    scene.start_server("a");
+    assert_eq!(scene.ask(2, 5280), "a");
+}
+
+#[test]
+fn a_spare_that_fails_its_check_has_not_replaced_the_primary() {
+    let check = format!("{MANUAL}, port = 8080, http_target = '/'").replace("Disabled", "Draining");
+    let text = file("", &check);
+    let mut scene = Scene::start(&text);
+    let pages = [0, 1].map(|it| HealthServer::start(scene.block.backend(it)));
+    wait_saved(&scene);
+    scene.command("drain main");
+    assert_eq!(scene.ask(0, 5280), "b");
+    assert_eq!(scene.proxy.stop(), 0);
+    pages.iter().for_each(|it| it.set_well(false));
+    scene.proxy = scene.proxy.start_again(&settings(&scene.block, &text));
+    scene.wait_status("main", "Draining");
+    assert_eq!(scene.ask(0, 5280), "b");
+    pages[0].set_well(true);
+    scene.wait_status("main", "Up");
 }
 
 #[test]
@@ -209,11 +239,8 @@ fn a_primary_that_only_boots_later_than_the_proxy_comes_up_by_itself() {
 }
 
 #[test]
-fn a_standby_that_boots_late_is_not_held_although_the_primary_serves() {
-    for text in [
-        file("", MANUAL),
-        file("key = 'everybody'", MANUAL).replace(", backup = true", ""),
-    ] {
+fn a_standby_or_an_equal_server_that_boots_late_is_not_held() {
+    for text in [file("", MANUAL), equals("key = 'everybody'"), equals("")] {
         let mut scene = restarted_without("b", &text);
         scene.wait_status("spare", "Disabled");
         assert_eq!(scene.ask(0, 5280), "a");

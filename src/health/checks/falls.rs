@@ -8,6 +8,8 @@
 //! Both actions are lasting, and reach the other nodes. So a node that serves without a leader
 //! first makes sure that the failure is not caused by its own network.
 
+use std::collections::HashSet;
+
 use super::{Check, CheckState, CheckedTarget, Checks};
 use crate::config::{GroupId, HealthCheck};
 use crate::groups::{Reply, Status, StickId};
@@ -15,11 +17,11 @@ use crate::health::authority::Source;
 use crate::health::probe::{Failure, NotRun, Outcome};
 use crate::util::clock::Millis;
 
-/// How far a check with `rise = "manual"` has come on the way from a pass to its group's hold.
+/// The past results of a check with `rise = "manual"` that decide whether its group gets a hold.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub(super) enum Watch {
-    /// The check has not passed since its group's last hold or `enable`, so a failure causes no
-    /// hold. The server may be a database replica, which must come into use when it is promoted.
+    /// The check has not passed yet, or not since its last failure was handled. A failure causes no
+    /// hold, because the server may be a replica that must come into use when it is promoted.
     Off,
     Passed,
     /// The check has passed and then failed, and the failure is not caused by this node's network.
@@ -28,9 +30,6 @@ pub(super) enum Watch {
     PassedBeforeRestart,
     /// The check passed before the process was restarted, and has been failing since.
     FallenInRestart,
-    /// The check passed before the process was restarted, and has failed since, but fewer than `fall`
-    /// times. Only a standalone node has this state.
-    FailingSinceRestart,
 }
 
 impl Watch {
@@ -41,16 +40,16 @@ impl Watch {
     }
 }
 
-/// A failure of a check with `rise = "manual"`, for which the supervisor may hold the group.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Fall {
-    /// The server passed before a restart and has failed since, but fewer than `fall` times. New
-    /// clients already prefer a backup that has passed.
-    BeforeVerdict,
-    /// The server has failed across a restart. It may merely boot later than this machine.
-    InRestart,
-    /// The server has passed and then failed while tcpffee was running.
-    Seen,
+/// A group's failure of checks with `rise = "manual"`, for which the supervisor may hold the group.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Fall {
+    pub group: GroupId,
+    /// The status that a hold gives the group.
+    pub status: Status,
+    /// Whether the server has failed across a restart, and so may merely boot later than the proxy.
+    pub is_in_restart: bool,
+    /// Whether the failed checks pass again.
+    pub is_over: bool,
 }
 
 /// Facts about a target's latest runs, used to tell a dead server from a fault of this node.
@@ -128,15 +127,8 @@ impl Checks {
                 _ if !check.definition.rises_manually() => continue,
                 Watch::Off | Watch::PassedBeforeRestart if check.passes() => Watch::Passed,
                 Watch::Passed if is_failing && self.has_fallen(id, check) => Watch::Fallen,
-                Watch::PassedBeforeRestart | Watch::FailingSinceRestart
-                    if is_failing && self.has_fallen(id, check) =>
-                {
+                Watch::PassedBeforeRestart if is_failing && self.has_fallen(id, check) => {
                     Watch::FallenInRestart
-                }
-                Watch::PassedBeforeRestart
-                    if self.source == Source::Standalone && self.has_fallen(id, check) =>
-                {
-                    Watch::FailingSinceRestart
                 }
                 _ => continue,
             };
@@ -172,33 +164,40 @@ impl Checks {
         others.any(|(.., other)| own().any(|it| other.passed_during_failure_of(it)))
     }
 
-    /// Returns the groups that a check with `rise = "manual"` may keep out until `tcpffee enable`.
-    /// Each comes with the kind of the failure, and with the status that a hold would have.
-    pub fn falls(&mut self) -> Vec<(GroupId, Fall, Status)> {
+    /// Returns the failures for which groups may have to stay out until `tcpffee enable`.
+    pub fn falls(&mut self) -> Vec<Fall> {
         let ids = Vec::from_iter(self.groups.keys().copied());
-        let of_groups = ids.into_iter().filter_map(|id| {
-            self.watch_falls(id);
-            let falls = self.checks_of(id).iter().filter_map(|check| {
-                let fall = match check.watch {
-                    Watch::Fallen => Fall::Seen,
-                    Watch::FallenInRestart => Fall::InRestart,
-                    Watch::FailingSinceRestart => Fall::BeforeVerdict,
-                    _ => return None,
-                };
-                Some((id, fall, check.status_if_failing()))
-            });
-            falls.max()
+        let of_groups = ids.into_iter().filter_map(|group| {
+            self.watch_falls(group);
+            let fallen = || {
+                self.checks_of(group)
+                    .iter()
+                    .filter(|it| it.watch.keeps_out())
+            };
+            Some(Fall {
+                group,
+                status: fallen().map(Check::status_if_failing).max()?,
+                is_in_restart: fallen().all(|it| it.watch == Watch::FallenInRestart),
+                is_over: fallen().all(|it| it.verdict == CheckState::Passing),
+            })
         });
         of_groups.collect()
     }
 
-    /// Returns whether the group's checks that have failed across a restart all pass again.
-    pub fn has_recovered(&self, id: GroupId) -> bool {
-        self.checks_of(id).iter().all(|it| match it.watch {
-            Watch::FallenInRestart => it.verdict == CheckState::Passing,
-            Watch::FailingSinceRestart => it.passes(),
-            watch => watch != Watch::Fallen,
-        })
+    /// Returns the groups whose servers were in working order according to the restored states. Call
+    /// this before the first check runs.
+    pub fn passed_before_restart(&self) -> HashSet<GroupId> {
+        let passed = |it: &Check| {
+            it.state() == CheckState::Passing
+                && (it.watch == Watch::PassedBeforeRestart || !it.definition.rises_manually())
+        };
+        let groups = self.groups.iter().filter(|(_, group)| {
+            group
+                .checks
+                .iter()
+                .all(|it| passed(it) || it.status_if_failing() == Status::Up)
+        });
+        groups.map(|(&id, _)| id).collect()
     }
 
     /// Forgets the current failures of the group's checks with `rise = "manual"`, because the group
@@ -214,6 +213,7 @@ impl Checks {
                         std::mem::replace(&mut check.watch, Watch::Off) != Watch::Off;
                 }
             }
+            group.update_observations();
             group.update_status();
         }
         self.watch_falls(id);

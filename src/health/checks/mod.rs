@@ -39,7 +39,6 @@ use super::probe::{Outcome, Probe};
 use super::save::SavedState;
 use super::streak::{CheckState, Streak};
 
-pub(crate) use falls::Fall;
 use falls::{LastRuns, Watch};
 pub use handover::HandedChecks;
 pub(crate) use shared::{SharedChecks, Writer};
@@ -399,9 +398,16 @@ impl CheckedGroup {
     fn update_observations(&self) {
         let checks = self.checks.iter();
         let deciding = checks.filter(|check| check.definition.fall_action != FallAction::Up);
-        let targets = deciding.flat_map(|check| &check.targets);
-        let first = targets.clone().map(|target| target.first).max();
-        self.status.set_first_check(first.unwrap_or_default());
+        let targets = deciding.clone().flat_map(|check| &check.targets);
+        // Let a primary with `rise = "manual"` keep its pass from before a restart. Otherwise one failed
+        // or slow run would send writes to a backup, without a verdict and so without a hold.
+        let first = deciding.flat_map(|check| {
+            let firsts = check.targets.iter().map(|target| target.first);
+            firsts.filter(|it| {
+                check.watch != Watch::PassedBeforeRestart || *it == FirstCheck::Running
+            })
+        });
+        self.status.set_first_check(first.max().unwrap_or_default());
         let failed = targets.clone().filter_map(|target| target.failed);
         self.status
             .set_failed_checks(failed.reduce(FailedChecks::merge));

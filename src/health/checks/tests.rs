@@ -539,7 +539,7 @@ impl Manual {
                 .checks
                 .note(key, &outcome, Duration::from_millis(1), self.1);
         }
-        Vec::from_iter(self.0.checks.falls().iter().map(|(group, ..)| group.0))
+        Vec::from_iter(self.0.checks.falls().iter().map(|it| it.group.0))
     }
 }
 

@@ -14,7 +14,7 @@
 //! state. The file contains no times.
 //!
 //! A check with `rise = "manual"` has `passing` lines only if it has passed since its group's last
-//! hold. If a target of such a check is failing, its `failing` line follows, and applies.
+//! hold. A failing target of such a check then has two lines, and the later line sets its state.
 
 mod saver; // the thread that writes the file
 #[cfg(test)]

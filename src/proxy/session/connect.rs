@@ -321,6 +321,7 @@ impl<T: Transport> Session<T> {
         // Count the connection in the session's own configuration, where it will also be
         // subtracted. The current configuration may no longer have the group.
         upstream.group.counters.add_connections(cx.index, 1);
+        upstream.group.note_served();
         self.connecting = None;
         T::start(self, cx, upstream)
     }
