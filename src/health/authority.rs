@@ -47,7 +47,8 @@ pub(crate) enum Source {
     /// This node's own results count, because it serves without a leader.
     Alone,
     /// This node follows the stick table's log, but its own results replace the health-check votes.
-    /// The results can drain a group or bring it back, but cannot disable or hold it.
+    /// The results can drain a group or bring it back. A check that would disable or hold a group
+    /// has no effect when it begins to fail.
     Substitute,
 }
 

@@ -200,6 +200,8 @@ fn lose_network(world: &mut World, _: Server) {
     for host in hosts(world) {
         world.cut(host, lasts);
     }
+    // The nodes may reach each other earlier than the servers.
+    let lasts = lasts + *world.rng.pick(&[0, 3_000]);
     for server in Server::IN_FILES {
         world.set_outage(
             server,

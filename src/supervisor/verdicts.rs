@@ -26,7 +26,7 @@ pub(crate) struct Failover {
     event_log: Arc<EventLog>,
     /// For each `key = "everybody"` service, the group that its stick pointed to at the last poll.
     active: HashMap<ServiceId, StickId>,
-    /// The groups that were working before the restart, until the primaries among them are found.
+    /// The groups that worked before the restart. [`Failover::find_primaries`] empties the set.
     worked_before: HashSet<GroupId>,
     /// The index of the Raft log up to which this node has taken note of `enable` orders.
     orders_seen: Index,
@@ -86,8 +86,8 @@ impl Failover {
         }
     }
 
-    /// Forgets the failures of groups that another node has enabled meanwhile. Otherwise a node that
-    /// was away would undo the operator's order with a second hold.
+    /// Forgets the failures of groups that the Raft log shows as newly enabled. Otherwise a node
+    /// that was away would undo the operator's order with a second hold.
     fn follow_orders(&mut self, process: &dyn Process) {
         let TableReader::Replicated(node) = &self.table else {
             return;
@@ -106,9 +106,9 @@ impl Failover {
         }
     }
 
-    /// Lets only primaries keep their passes from before the restart, as soon as the stick table is
-    /// loaded. A *primary* is the one group that got the clients. A standby, or one of several equal
-    /// servers, must not be held because it boots late.
+    /// Forgets that a group passed its checks before the restart, unless it is a *primary*: the one
+    /// group that gets the clients. A standby, or one of several equal servers, must not be held
+    /// because it boots late. Runs once, as soon as the stick table is loaded.
     fn find_primaries(&mut self, process: &dyn Process) {
         if self.worked_before.is_empty()
             || matches!(&self.table, TableReader::Replicated(node) if !node.has_table())

@@ -143,7 +143,7 @@ impl Synchronizer {
     /// Applies the Raft log to this node's groups, and proposes the parts of this node's state that
     /// the log lacks. Returns the changes that the proxy must log.
     pub fn step(&mut self, in_force: &dyn Fn() -> Arc<Generation>, now: Millis) -> Changes {
-        // Send no order or configuration again until the log that is read below has the previous ones.
+        // Wait until this node has applied its last orders and configuration before it sends more.
         // A repetition could overwrite a newer order, or the group ids that other nodes have adopted.
         let may_send =
             self.orders.is_applied(&self.link.node) & self.config.is_applied(&self.link.node);

@@ -144,15 +144,15 @@ impl Checks {
     fn has_fallen(&self, group: GroupId, check: &Check) -> bool {
         let has_passed =
             |it: &&CheckedTarget| it.history.passed > 0 || check.watch != Watch::Passed;
-        let mut failed = check
-            .targets
-            .iter()
-            .filter(has_passed)
-            .filter(|it| it.failed.is_some());
-        failed.any(|it| match self.source {
-            Source::Restored => false,
-            // After an outage of the network, the first votes report failures that are already over.
-            Source::Votes(since) if it.last_runs.failed_at < since => self.has_other_passed(group),
+        let mut targets = check.targets.iter().filter(has_passed);
+        let has_others = || self.targets().any(|(id, ..)| id != group);
+        targets.any(|it| match (self.source, it.failed) {
+            (Source::Restored, _) | (_, None) => false,
+            // A failure that began while the votes were interrupted may be an outage of the network.
+            (Source::Votes(since), Some(failed)) if failed.since < since && has_others() => {
+                self.has_other_passed(group)
+            }
+            (Source::Votes(since), _) => it.last_runs.failed_at >= since,
             _ => self.is_certain(group),
         })
     }

@@ -253,6 +253,7 @@ impl Checks {
         // Update the status even if the check's overall state is unchanged, because the reason may
         // now name another target.
         group.update_status();
+        group.update_observations();
         Some(change)
     }
 
@@ -399,13 +400,13 @@ impl CheckedGroup {
         let checks = self.checks.iter();
         let deciding = checks.filter(|check| check.definition.fall_action != FallAction::Up);
         let targets = deciding.clone().flat_map(|check| &check.targets);
-        // Let a primary with `rise = "manual"` keep its pass from before a restart. Otherwise one failed
-        // or slow run would send writes to a backup, without a verdict and so without a hold.
+        // After a restart, treat a primary with `rise = "manual"` as passed until it has failed `fall`
+        // times. Otherwise one failed or slow run would send writes to a backup, without a hold.
         let first = deciding.flat_map(|check| {
+            let is_trusted =
+                check.watch == Watch::PassedBeforeRestart && check.state() == CheckState::Passing;
             let firsts = check.targets.iter().map(|target| target.first);
-            firsts.filter(|it| {
-                check.watch != Watch::PassedBeforeRestart || *it == FirstCheck::Running
-            })
+            firsts.filter(move |it| !is_trusted || *it == FirstCheck::Running)
         });
         self.status.set_first_check(first.max().unwrap_or_default());
         let failed = targets.clone().filter_map(|target| target.failed);

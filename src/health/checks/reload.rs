@@ -71,15 +71,23 @@ impl Checks {
             Previous::OtherThresholds(check) => (check.verdict, String::new()),
             Previous::None => (CheckState::Passing, String::new()),
         };
+        // A server at a new address has not passed yet, but a hold that is due stays due.
+        let is_same_server = planned
+            .targets
+            .iter()
+            .any(|it| previous.target(&it.target).is_some());
+        let watch = previous
+            .check()
+            .map(|it| it.watch)
+            .filter(|it| is_same_server || *it == Watch::Fallen);
         Check {
             id: planned.id,
             definition: Arc::clone(&planned.definition),
             verdict,
             votes,
-            watch: previous
-                .check()
+            watch: watch
                 .filter(|_| planned.definition.rises_manually())
-                .map_or(Watch::Off, |it| it.watch),
+                .unwrap_or(Watch::Off),
             targets,
         }
     }

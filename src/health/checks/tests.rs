@@ -610,3 +610,33 @@ fn a_primary_stays_watched_through_an_upgrade_from_a_version_without_that_field(
         .take_over(serde_json::from_str(&message.replace("watch", "unknown")).unwrap());
     assert_eq!(new.play("1- 2-"), [1]);
 }
+
+#[test]
+fn without_votes_new_clients_avoid_a_primary_that_has_failed_in_a_restart() {
+    let [mut old, mut new] = [Manual::start(), Manual::start()];
+    old.play("1+ 2+");
+    new.0.checks.restore(&old.0.checks.saved(SaveMode::Stop));
+    new.0
+        .checks
+        .follow(Source::Substitute, &VoteState::default());
+    assert!(new.play("1- 2+").is_empty());
+    assert_eq!(
+        new.0.plan.status(GroupId(1)).first_check(),
+        FirstCheck::Failed
+    );
+}
+
+#[test]
+fn a_server_at_a_new_address_is_not_saved_as_one_that_has_passed() {
+    let config = |ip| {
+        valid(&format!(
+            "ports = 1\nexpiration = 9\ngroups.1.portmap = '{ip}'\n{}",
+            check(1, "rise = 'manual'")
+        ))
+    };
+    let mut running = Running::start(&config("192.0.2.1"));
+    running.note_all(1, "+");
+    assert_eq!(running.checks.saved(SaveMode::Stop).len(), 1);
+    running.reload(&config("192.0.2.2"));
+    assert_eq!(running.checks.saved(SaveMode::Stop), []);
+}
