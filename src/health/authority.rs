@@ -1,9 +1,9 @@
 //! Decides whose health check results count on this node. [`Authority::next`] is the only place
 //! that does so; the checks, the stick table's leader and the node's phase read its result.
 //!
-//! Normally the nodes' votes count. The votes have a Raft group of their own, whose ports a firewall
-//! may block. Old votes would then keep clients at a dead server, or away from a server that has
-//! recovered, so the node's own results replace the votes.
+//! Normally the nodes' votes count. The votes have a Raft group of their own, whose ports a
+//! firewall may block. Old votes would then keep clients at a dead server, or away from a server
+//! that has recovered, so the node's own results replace the votes.
 //!
 //! The stick table's leader writes the verdicts to the log for all nodes. So a leader without votes
 //! first resigns, because another node may have them. If it is soon elected again, it stays.

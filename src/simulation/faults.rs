@@ -72,8 +72,8 @@ impl World {
         self.switch_off(host, 50);
     }
 
-    /// Makes each sync of a node's disk take `sync_ms`, for the next `lasts_ms`. If both are equal, the
-    /// disk hangs.
+    /// Makes each sync of a node's disk take `sync_ms`, for the next `lasts_ms`. If both are equal,
+    /// the disk hangs.
     pub fn slow_disk(&mut self, host: usize, sync_ms: u64, lasts_ms: u64) {
         self.history.note(
             self.now,
@@ -201,7 +201,8 @@ impl World {
         }
     }
 
-    /// Hands the leadership of the stick table to another node that serves clients, if there is one.
+    /// Hands the leadership of the stick table to another node that serves clients, if there is
+    /// one.
     pub(super) fn resign(&mut self, leader: usize) {
         let can_lead = |&it: &usize| {
             it != leader && self.is_connected(it) && !self.hosts[it].machine.is_witness

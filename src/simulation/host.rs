@@ -97,7 +97,8 @@ pub struct Host {
     pub is_review_due: bool,
     /// Whether the supervisor is handing over to a new process, and so does no other work.
     pub is_handing_over: bool,
-    /// The time at which the supervisor last wrote a file. It does no other work until that is synced.
+    /// The time at which the supervisor last wrote a file. It does no other work until that is
+    /// synced.
     wrote_at: u64,
     /// The leases that begin once a slow disk has stored the log up to their index.
     pub pending_leases: VecDeque<LeaseGrant>,
@@ -299,8 +300,8 @@ impl Host {
         result
     }
 
-    /// Does the work of the node's background threads for the time `now`. `check` supplies the result
-    /// of a server's health check.
+    /// Does the work of the node's background threads for the time `now`. `check` supplies the
+    /// result of a server's health check.
     pub fn run_threads(
         &mut self,
         now: u64,

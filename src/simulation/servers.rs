@@ -76,8 +76,8 @@ impl World {
         );
     }
 
-    /// Models the probes of `proxy/session/guard.rs` on one node. As in the real proxy, a connection
-    /// begins to probe its server only in a review.
+    /// Models the probes of `proxy/session/guard.rs` on one node. As in the real proxy, a
+    /// connection begins to probe its server only in a review.
     pub(super) fn probe_servers(&mut self, number: usize) {
         let (now, host) = (self.clock(number), &mut self.hosts[number]);
         let (is_review, generation) = (std::mem::take(&mut host.is_review_due), host.generation());

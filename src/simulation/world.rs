@@ -417,7 +417,8 @@ impl World {
         }
     }
 
-    /// Returns whether no slow disk delays the commit of an entry that was appended at the time `at`.
+    /// Returns whether no slow disk delays the commit of an entry that was appended at the time
+    /// `at`.
     pub(super) fn is_on_enough_disks(&self, at: u64) -> bool {
         let has_synced = |&it: &usize| self.hosts[it].machine.disk.has_synced(at, self.now);
         let synced = (0..self.hosts.len()).filter(has_synced);

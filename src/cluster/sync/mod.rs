@@ -144,7 +144,8 @@ impl Synchronizer {
     /// the log lacks. Returns the changes that the proxy must log.
     pub fn step(&mut self, in_force: &dyn Fn() -> Arc<Generation>, now: Millis) -> Changes {
         // Wait until this node has applied its last orders and configuration before it sends more.
-        // A repetition could overwrite a newer order, or the group ids that other nodes have adopted.
+        // A repetition could overwrite a newer order, or the group ids that other nodes have
+        // adopted.
         let may_send =
             self.orders.is_applied(&self.link.node) & self.config.is_applied(&self.link.node);
         let (log, generation) = (self.link.log(), in_force());

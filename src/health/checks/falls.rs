@@ -12,7 +12,7 @@ use std::collections::HashSet;
 
 use super::{Check, CheckState, CheckedTarget, Checks};
 use crate::config::{GroupId, HealthCheck};
-use crate::groups::{Reply, Status, StickId};
+use crate::groups::{FirstCheck, Reply, Status, StickId};
 use crate::health::authority::Source;
 use crate::health::probe::{Failure, NotRun, Outcome};
 use crate::util::clock::Millis;
@@ -108,12 +108,13 @@ impl CheckedTarget {
 }
 
 impl Check {
+    /// Returns whether the verdict and the last runs on this node all find the server working. A
+    /// target that is never checked, such as a listener of this process, is ignored.
     fn passes(&self) -> bool {
+        let targets = || self.targets.iter();
         self.verdict == CheckState::Passing
-            && self
-                .targets
-                .iter()
-                .all(|it| it.last_runs.passing_since.is_some())
+            && targets().all(|it| it.first == FirstCheck::Passed && it.failed.is_none())
+            && targets().any(|it| it.last_runs.passing_since.is_some())
     }
 }
 
@@ -148,7 +149,8 @@ impl Checks {
         let has_others = || self.targets().any(|(id, ..)| id != group);
         targets.any(|it| match (self.source, it.failed) {
             (Source::Restored, _) | (_, None) => false,
-            // A failure that began while the votes were interrupted may be an outage of the network.
+            // A failure that began while the votes were interrupted may be an outage of the
+            // network.
             (Source::Votes(since), Some(failed)) if failed.since < since && has_others() => {
                 self.has_other_passed(group)
             }
@@ -184,8 +186,8 @@ impl Checks {
         of_groups.collect()
     }
 
-    /// Returns the groups whose servers were in working order according to the restored states. Call
-    /// this before the first check runs.
+    /// Returns the groups whose servers were in working order according to the restored states.
+    /// Call this before the first check runs.
     pub fn passed_before_restart(&self) -> HashSet<GroupId> {
         let passed = |it: &Check| {
             it.state() == CheckState::Passing
@@ -229,8 +231,9 @@ impl Checks {
         }
     }
 
-    /// Returns the result of [`Checks::statuses`] for all nodes to adopt. Returns `None` if this node
-    /// may be cut off from the servers: it uses its own results, and no target has passed its last run.
+    /// Returns the result of [`Checks::statuses`] for all nodes to adopt. Returns `None` if this
+    /// node may be cut off from the servers: it uses its own results, and no target has passed its
+    /// last run.
     pub fn verdicts_for_cluster(&self) -> Option<Vec<(StickId, Status, String)>> {
         let mut last_runs = self.targets().map(|(.., it)| &it.last_runs).peekable();
         let may_be_cut_off = self.source.is_unconfirmed()

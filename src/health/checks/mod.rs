@@ -400,8 +400,9 @@ impl CheckedGroup {
         let checks = self.checks.iter();
         let deciding = checks.filter(|check| check.definition.fall_action != FallAction::Up);
         let targets = deciding.clone().flat_map(|check| &check.targets);
-        // After a restart, treat a primary with `rise = "manual"` as passed until it has failed `fall`
-        // times. Otherwise one failed or slow run would send writes to a backup, without a hold.
+        // After a restart, treat a primary with `rise = "manual"` as passed until it has failed
+        // `fall` times. Otherwise one failed or slow run would send writes to a backup, without a
+        // hold.
         let first = deciding.flat_map(|check| {
             let is_trusted =
                 check.watch == Watch::PassedBeforeRestart && check.state() == CheckState::Passing;

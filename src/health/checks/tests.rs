@@ -8,7 +8,7 @@ use super::*;
 use crate::config::{ProcessSettings, TargetAddr, valid};
 use crate::health::descriptors;
 use crate::health::plan::Plan;
-use crate::health::probe::Failure;
+use crate::health::probe::{Failure, NotRun};
 use crate::health::votes::VoteState;
 
 /// Builds a configuration from pairs of a group id and additional TOML lines for that group.
@@ -639,4 +639,16 @@ fn a_server_at_a_new_address_is_not_saved_as_one_that_has_passed() {
     assert_eq!(running.checks.saved(SaveMode::Stop).len(), 1);
     running.reload(&config("192.0.2.2"));
     assert_eq!(running.checks.saved(SaveMode::Stop), []);
+}
+
+#[test]
+fn a_target_that_is_never_checked_does_not_prevent_a_hold() {
+    let mut running = Running::start(&groups(&[(1, &check(1, "fall = 1\nrise = 'manual'"))]));
+    let (keys, skipped) = (running.keys(1), Outcome::NotRun(NotRun::OwnListener));
+    running
+        .checks
+        .note(keys[0], &skipped, Duration::ZERO, Millis(0));
+    running.note(keys[1], true);
+    running.note(keys[1], false);
+    assert_eq!(running.checks.falls().len(), 1);
 }

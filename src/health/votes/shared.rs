@@ -96,8 +96,8 @@ impl SharedVotes {
         self.0.applied.load_full()
     }
 
-    /// Records whose results this node's checks now follow, and which health-check votes if any. Call
-    /// this only while holding the checks' write lock (`SharedChecks::write`).
+    /// Records whose results this node's checks now follow, and which health-check votes if any.
+    /// Call this only while holding the checks' write lock (`SharedChecks::write`).
     pub(super) fn set_authority(&self, authority: Authority, applied: Option<Arc<VoteState>>) {
         *self.0.authority.locked() = authority;
         self.0.applied.store(applied);
@@ -107,8 +107,8 @@ impl SharedVotes {
         *self.0.authority.locked()
     }
 
-    /// Gives the checks of a new configuration the current verdicts, because the cluster may already
-    /// have voted on checks that are new on this node.
+    /// Gives the checks of a new configuration the current verdicts, because the cluster may
+    /// already have voted on checks that are new on this node.
     pub(crate) fn apply_to(&self, checks: &mut Checks) {
         if let Some(applied) = self.applied() {
             checks.follow(self.authority().source, &applied);

@@ -33,7 +33,8 @@ pub(crate) trait VoteLog {
     fn is_current(&self) -> bool;
     fn propose(&self, body: Bytes, timeout: Duration, done: ReplyCallback);
     /// Returns the ms since this leader last had a message from `node`. Returns `None` if it never
-    /// had one, or if the node's proposals cannot arrive, so that the node cannot correct its votes.
+    /// had one, or if the node's proposals cannot arrive, so that the node cannot correct its
+    /// votes.
     fn silent_ms(&self, node: NodeId) -> Option<u64>;
 }
 

@@ -317,7 +317,8 @@ impl<'a> Rig<'a> {
                 group.status_override.set(Some(Status::Draining));
             }
             Change::ConnectTimedOut => {
-                // Date the failure ahead, so that its pause cannot end between forecast and connect.
+                // Date the failure ahead, so that its pause cannot end between forecast and
+                // connect.
                 let at = now + Duration::from_secs(3600);
                 group.note_failure(Port::Tcp(PORTS[0]), Errno::TIMEDOUT, now, at);
             }

@@ -114,8 +114,9 @@ impl Sending {
         self.batch.as_ref().is_none_or(Submission::is_done)
     }
 
-    /// Returns whether the previous batch has finished, and this node's replica shows its effect. The
-    /// leader's answer can arrive earlier. A node without a lease does not wait for its replica.
+    /// Returns whether the previous batch has finished, and this node's replica shows its effect.
+    /// The leader's answer can arrive earlier. A node without a lease does not wait for its
+    /// replica.
     pub fn is_applied(&mut self, node: &Node) -> bool {
         match self.batch.as_ref().map(|it| it.0.try_recv()) {
             Some(Err(TryRecvError::Empty)) => return false,
