@@ -6,8 +6,10 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
+use rustix::net::{RecvFlags, recv};
+
 use super::proxy::Builder;
-use super::wait::eventually_some;
+use super::wait::{eventually, eventually_some};
 
 /// One datagram.
 #[derive(Clone, Debug)]
@@ -41,6 +43,7 @@ impl Notification {
 #[derive(Debug)]
 pub struct ServiceManager {
     address: String,
+    socket: Arc<UnixDatagram>,
     notifications: Arc<Mutex<Vec<Notification>>>,
 }
 
@@ -62,20 +65,25 @@ impl ServiceManager {
     fn receive(socket: UnixDatagram, address: String) -> ServiceManager {
         let notifications: Arc<Mutex<Vec<Notification>>> = Arc::default();
         let received = Arc::clone(&notifications);
+        let shared = Arc::new(socket);
+        let socket = Arc::clone(&shared);
         // It ends with the test's process.
         std::thread::spawn(move || {
             let mut bytes = vec![0; 64 * 1024];
-            while let Ok(length) = socket.recv(&mut bytes) {
+            // Take each datagram under the lock, so that it is always in the socket or in the list.
+            while recv(&*socket, &mut [0_u8; 1], RecvFlags::PEEK).is_ok() {
+                let mut received = received.lock().unwrap_or_else(PoisonError::into_inner);
+                let length = socket.recv(&mut bytes).expect("a datagram is waiting");
                 let notification = Notification {
                     at: Instant::now(),
                     text: String::from_utf8_lossy(&bytes[..length]).into_owned(),
                 };
-                let mut received = received.lock().unwrap_or_else(PoisonError::into_inner);
                 received.push(notification);
             }
         });
         ServiceManager {
             address,
+            socket: shared,
             notifications,
         }
     }
@@ -87,6 +95,14 @@ impl ServiceManager {
 
     /// All datagrams so far.
     pub fn notifications(&self) -> Vec<Notification> {
+        eventually("all sent datagrams are received", || {
+            recv(
+                &*self.socket,
+                &mut [0_u8; 1],
+                RecvFlags::PEEK | RecvFlags::DONTWAIT,
+            )
+            .is_err()
+        });
         let notifications = self
             .notifications
             .lock()
