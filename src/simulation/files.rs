@@ -119,8 +119,9 @@ impl File {
         } else {
             "Draining"
         };
+        let timing = "interval = 0.2, timeout = 0.2, fall = 2";
         text +=
-            &format!("healthchecks = [{{ fall = 2, rise = {rise}, fall_action = '{action}' }}]\n");
+            &format!("healthchecks = [{{ {timing}, rise = {rise}, fall_action = '{action}' }}]\n");
         for (number, group) in self.0.iter().filter(|it| !it.is_removed).enumerate() {
             let (name, ip) = (group.name(), group.server.ip());
             let [drain, disabled] =

@@ -96,13 +96,15 @@ impl CheckedTarget {
         self.last_runs.not_started.as_ref()
     }
 
-    /// Returns whether this target kept passing while `other` was failing, which shows that this
-    /// node's network works. This target's current series of passed runs must have begun before
-    /// `other`'s last failed run, and must include a run that began after `other` first failed.
-    fn passed_during_failure_of(&self, other: &CheckedTarget) -> bool {
+    /// Returns whether this target kept passing while `other` failed its `check`, which shows that
+    /// this node's network works. If this target began to pass only during that failure, `other`
+    /// must fail `fall` more times, because servers return one by one after a network outage.
+    fn passed_during_failure_of(&self, other: &CheckedTarget, check: &HealthCheck) -> bool {
+        let further_runs = check.interval.saturating_mul(check.fall.saturating_sub(1));
         let both = self.last_runs.passing_since.zip(other.failed);
         both.is_some_and(|(passing, failed)| {
-            passing <= other.last_runs.failed_at && failed.since < self.passed_at
+            failed.since < self.passed_at
+                && (passing <= failed.since || passing + further_runs <= other.last_runs.failed_at)
         })
     }
 }
@@ -161,9 +163,13 @@ impl Checks {
 
     /// Returns whether another group's server kept passing while this group's server failed.
     fn has_other_passed(&self, group: GroupId) -> bool {
-        let own = || self.checks_of(group).iter().flat_map(|it| &it.targets);
         let mut others = self.targets().filter(|(id, ..)| *id != group);
-        others.any(|(.., other)| own().any(|it| other.passed_during_failure_of(it)))
+        others.any(|(.., other)| {
+            self.checks_of(group).iter().any(|check| {
+                let mut own = check.targets.iter();
+                own.any(|it| other.passed_during_failure_of(it, &check.definition))
+            })
+        })
     }
 
     /// Returns the failures for which groups may have to stay out until `tcpffee enable`.

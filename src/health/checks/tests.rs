@@ -652,3 +652,15 @@ fn a_target_that_is_never_checked_does_not_prevent_a_hold() {
     running.note(keys[1], false);
     assert_eq!(running.checks.falls().len(), 1);
 }
+
+#[test]
+fn a_lone_node_holds_no_server_that_returns_a_little_later_than_another() {
+    let keys = "port = 1000\nfall = 2\ninterval = 1\ntimeout = 1\nrise = 'manual'";
+    let config = groups(&[(1, &check(1, keys)), (2, &check(2, keys))]);
+    for (results, held) in [("2+ 1- 1+", &[][..]), ("2+ 1- 1-", &[1])] {
+        let mut manual = Manual(Running::start(&config), Millis(1_000));
+        manual.0.checks.follow(Source::Alone, &VoteState::default());
+        manual.play("1+ 2+ 1- 2- 1- 2-");
+        assert_eq!(manual.play(results), held, "{results}");
+    }
+}
