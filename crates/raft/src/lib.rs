@@ -41,9 +41,9 @@
 //! | Two logs that share an entry are identical up to that entry | a follower checks the entry before the new ones (`core/replication.rs`) | simulation, model check; scenarios `replication` |
 //! | A leader has all committed entries | only an up-to-date log gets votes (`core/election.rs`); a leader counts only entries of its own term (`core/commit.rs`) | simulation, model check; scenarios `commitment` |
 //! | Committed entries are never replaced | assertions in `core/persistence.rs` and `core/replication.rs`: the node halts instead | simulation; scenario `a_follower_halts_if_...` |
-//! | All nodes apply the same entries in the same order | `core/commit.rs` releases committed entries that are on disk, in order | simulation, with a digest at each index; linearizability test |
+//! | All nodes apply the same entries in the same order | `core/commit.rs` releases committed entries in order, without waiting for this node's disk | simulation, with a digest at each index; linearizability test |
 //! | Acknowledged entries are on disk | acknowledgements wait for [`core::Core::persisted`]; the store syncs before it reports | simulation with disks that lose unsynced data; a disk that ignores syncs is detected |
-//! | A node whose disk hangs starts no election, and leads only if it is the only voter | `core/persistence.rs`, `core/leader.rs`, `core/election.rs` | simulation; scenarios `slow_disks` |
+//! | A node whose disk hangs starts no election, and hands over if the other voters can do better | `core/persistence.rs`, `core/leader.rs`, `core/election.rs` | simulation; scenarios `slow_disks` |
 //! | Votes and acknowledgements from a wiped or restored disk are not counted | the log records each member's incarnation (`core/incarnation.rs`) | simulation with wiped and restored disks; scenarios `incarnations` |
 //! | A snapshot is the exact state at one index, and installing it never loses committed entries | `core/snapshot.rs`; the applier takes it between two batches | simulation; scenarios `snapshots`; driver tests |
 //! | Log time never decreases, and is the same in every log | `core/lease.rs`, `core/leader.rs` | simulation; scenarios `leases` |

@@ -91,8 +91,8 @@ pub enum Message {
     Heartbeat {
         /// The sequence number of this round of heartbeats within the leader's term.
         round: u64,
-        /// The index up to which the receiver may commit. It never exceeds the index up to which
-        /// the receiver has acknowledged the leader's log.
+        /// The leader's commit index. The receiver commits only as far as its own log is known to
+        /// match the leader's log.
         commit: Index,
         /// The leader's current log time (the cluster's shared clock). The receiver timestamps its
         /// own proposals with it ([`crate::entry::Command::issued`]).

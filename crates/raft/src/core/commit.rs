@@ -106,6 +106,7 @@ impl Core {
         }
         self.commit = index;
         if let RoleState::Leader(leader) = &mut self.state {
+            self.disk.committed(index, self.now);
             leader.uncommitted_bytes = leader.uncommitted_bytes.saturating_sub(bytes);
             // Delay announcing the new commit index, so that it can be sent with the next entries.
             // Proposals are not slowed down, because the leader returns their results without
@@ -134,15 +135,17 @@ impl Core {
         self.memberships.drain(..newest);
     }
 
-    /// Adds committed entries to the output, to be applied. An entry is output only once it is on
-    /// this node's disk, and at most `max_applying_entries` may be waiting to be applied.
+    /// Adds committed entries to the output, to be applied. At most `max_applying_entries` may be
+    /// waiting. The entries need not be on this node's disk, because a majority has stored them
+    /// (Ongaro's thesis, section 10.2.1).
     pub(super) fn release_committed(&mut self) {
         let limit = Index(self.applied.0 + self.settings.max_applying_entries as u64);
-        let stored = match mutated!(AppliesBeforeStored) {
-            true => self.commit,
-            false => self.disk.persisted,
+        let stored_by_majority = if mutated!(AppliesBeforeStored) {
+            self.log.last().index
+        } else {
+            self.commit
         };
-        let to = self.commit.min(stored).min(limit);
+        let to = stored_by_majority.min(limit);
         if to <= self.applying || self.halted {
             return;
         }
@@ -166,10 +169,15 @@ impl Core {
 
     /// Notifies the core that the state machine has applied all entries up to `index`.
     pub fn applied(&mut self, index: Index) {
-        if self.is_stopped() {
+        if self.halted {
             return;
         }
         self.applied = self.applied.max(index);
+        // Drop applied entries without a snapshot if the disk has failed. This node will never
+        // lead, so no follower can need them.
+        if self.disk.failed && self.log.bytes() > self.settings.tail_bytes {
+            self.log.compact(self.applied, 0);
+        }
         self.activate_lease();
         self.start_log_time();
         self.release_committed();

@@ -27,7 +27,7 @@ impl Core {
     /// cluster.
     pub(super) fn on_election_timeout(&mut self) {
         self.reset_election_timer();
-        if self.disk_hangs() {
+        if !self.can_store() {
             // Do not campaign while the disk hangs. This node's vote for itself counts only once it
             // is on disk, which may never happen.
             self.disk.drop_vote_requests();
@@ -54,6 +54,7 @@ impl Core {
         }
         self.state = RoleState::PreCandidate {
             votes: BTreeMap::from([(self.id, true)]),
+            open_election: self.votes_of_election().cloned(),
         };
         self.report_role();
         // Repeat the pre-vote after one or two heartbeat intervals. A voter ignores the first
@@ -114,7 +115,7 @@ impl Core {
     /// election and a candidate becomes leader. If a majority has denied them, the node becomes a
     /// follower again.
     fn count_votes(&mut self) {
-        let (RoleState::PreCandidate { votes } | RoleState::Candidate { votes }) = &self.state
+        let (RoleState::PreCandidate { votes, .. } | RoleState::Candidate { votes }) = &self.state
         else {
             return;
         };
@@ -244,8 +245,7 @@ impl Core {
         }
         // Deny the pre-vote while the disk hangs, because the real vote could not be stored and
         // sent.
-        let granted =
-            term > self.term && last.up_to_date_with(self.log.last()) && !self.disk_hangs();
+        let granted = term > self.term && last.up_to_date_with(self.log.last()) && self.can_store();
         let term = if granted { term } else { self.term };
         self.send(from, term, Message::PreVoteReply { granted });
     }
@@ -261,7 +261,7 @@ impl Core {
             return;
         }
         let counts = self.is_valid_voter(from, incarnation);
-        if let (RoleState::PreCandidate { votes }, true) = (&mut self.state, counts) {
+        if let (RoleState::PreCandidate { votes, .. }, true) = (&mut self.state, counts) {
             votes.insert(from, granted);
             self.count_votes();
         }
@@ -290,10 +290,24 @@ impl Core {
         self.send(from, self.term, Message::VoteReply { granted });
     }
 
+    /// Returns the votes of this node's undecided election in the current term, if there is one.
+    fn votes_of_election(&mut self) -> Option<&mut BTreeMap<NodeId, bool>> {
+        match &mut self.state {
+            RoleState::Candidate { votes } => Some(votes),
+            RoleState::PreCandidate { open_election, .. } => open_election.as_mut(),
+            RoleState::Follower | RoleState::Leader(_) => None,
+        }
+    }
+
     pub(super) fn on_vote_reply(&mut self, from: NodeId, incarnation: Incarnation, granted: bool) {
-        let counts = self.is_valid_voter(from, incarnation);
-        if let (RoleState::Candidate { votes }, true) = (&mut self.state, counts) {
+        if self.is_valid_voter(from, incarnation)
+            && let Some(votes) = self.votes_of_election()
+        {
             votes.insert(from, granted);
+            self.state = RoleState::Candidate {
+                votes: std::mem::take(votes),
+            };
+            self.report_role();
             self.count_votes();
         }
     }
@@ -313,7 +327,7 @@ impl Core {
     /// Starts an election immediately, because the leader is transferring its leadership to this
     /// node.
     pub(super) fn on_timeout_now(&mut self, from: NodeId) {
-        if self.leader == Some(from) && self.can_campaign() && !self.disk_hangs() {
+        if self.leader == Some(from) && self.can_campaign() && self.can_store() {
             self.campaign(true);
         }
     }

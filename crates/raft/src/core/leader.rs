@@ -7,7 +7,7 @@ use crate::ids::{Incarnation, Index, LogTime, NodeId, NodeTime, Position};
 use crate::membership::Statement;
 use crate::message::Message;
 
-use super::progress::Progress;
+use super::progress::{Flow, Progress};
 use super::{Core, ProposeError, RoleState, TransferError};
 
 /// The state that only a leader has.
@@ -197,8 +197,8 @@ impl Core {
     }
 
     /// Does the leader's periodic work. It advances the cluster's shared clock, and steps down if
-    /// no majority replies or the disk hangs. At each heartbeat interval, it also makes automatic
-    /// membership changes, resends lost messages, and sends heartbeats.
+    /// no majority replies or its disk is too slow. At each heartbeat interval, it also makes
+    /// automatic membership changes, resends lost messages, and sends heartbeats.
     pub(super) fn tick_leader(&mut self, elapsed_ms: u64) {
         self.advance_log_time(elapsed_ms);
         let now = self.now;
@@ -218,9 +218,7 @@ impl Core {
         }
         let idle = now.since(leader.last_append_at) >= self.settings.time_entry_ms;
         let (heartbeat_due, has_time) = (leader.heartbeat_due, leader.time.is_some());
-        if self.disk_hangs() && self.membership().voters().any(|id| id != self.id) {
-            // Hand leadership to another voter. The other nodes could still commit entries, but
-            // with a hung disk this node could neither apply them nor return their results.
+        if self.is_too_slow_to_lead() {
             self.resign();
             return;
         }
@@ -236,6 +234,27 @@ impl Core {
             }
             self.send_heartbeats();
         }
+    }
+
+    /// Returns whether the other voters may be better off without this leader's disk. Either they
+    /// commit much faster, or the disk hangs and this leader cannot bring one of them up to date.
+    /// The leader of a pair stays, because an election would need its disk too.
+    fn is_too_slow_to_lead(&self) -> bool {
+        let others = || {
+            self.membership()
+                .voters()
+                .filter_map(|id| self.progress(id))
+        };
+        let is_left_out = |it: &Progress| {
+            matches!(it.flow, Flow::Snapshot { .. })
+                || !it.heard_within(self.settings.election_min_ms, self.now)
+        };
+        let blocks_others = self.disk_hangs()
+            && others().count() >= self.membership().majority()
+            && others().any(is_left_out);
+        blocks_others
+            || (self.disk.is_outrun(self.now, self.settings.disk_timeout_ms)
+                && !mutated!(IgnoresHangingDisk))
     }
 
     /// Handles a member's reply to an append, a heartbeat or a snapshot chunk from this leader.

@@ -25,6 +25,9 @@ use super::{Core, CoreEvent, RoleState};
 /// from jumping after the leader's process was paused.
 const MAX_TIME_STEP_MS: u64 = 200;
 
+/// The most that log time (the cluster's shared clock) advances beyond an uncommitted entry.
+const MAX_UNCOMMITTED_MS: u64 = 5_000;
+
 /// Methods that send and handle heartbeats.
 impl Core {
     /// Sends a heartbeat to every other member. If possible, the heartbeat also grants the member a
@@ -57,10 +60,6 @@ impl Core {
                     time,
                     commit,
                 });
-                let commit = match mutated!(HeartbeatCommitsUnmatched) {
-                    true => commit,
-                    false => commit.min(progress.matched),
-                };
                 let heartbeat = Message::Heartbeat {
                     round,
                     commit,
@@ -93,6 +92,9 @@ impl Core {
             false => self.matched,
         };
         self.commit_to(commit.min(matched));
+        if self.is_missed_by_leader(commit) {
+            return;
+        }
         if let Some(lease) = lease {
             let stamp = self.decode_stamp(lease.stamp);
             self.accept_lease(LeaseGrant { stamp, ..lease });
@@ -135,7 +137,7 @@ impl Core {
             return;
         };
         progress.round = progress.round.max(round);
-        progress.applied = progress.applied.max(applied);
+        progress.has_applied(applied, self.commit, now);
         progress.stamp.get_or_insert(Stamp {
             clock: stamp,
             round: next_round,
@@ -329,10 +331,18 @@ impl Core {
     /// - log time is still zero, which state machines may use to mean "never", or
     /// - a member does not respond. When that member returns, the later log time shows that the
     ///   cluster has continued without it.
+    ///
+    /// The clock stops while too few disks store the log, so that time entries do not pile up.
     pub(super) fn must_advance_time(&self) -> bool {
         let RoleState::Leader(leader) = &self.state else {
             return false;
         };
+        let oldest_uncommitted = self.log.entry(self.commit.next());
+        if oldest_uncommitted
+            .is_some_and(|it| self.log.last_time().0 - it.time.0 >= MAX_UNCOMMITTED_MS)
+        {
+            return false;
+        }
         let mut others = leader.progress.values();
         self.needs_time
             || self.log.last_time() == LogTime(0)

@@ -113,8 +113,15 @@ pub struct Core {
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 enum RoleState {
     Follower,
-    PreCandidate { votes: BTreeMap<NodeId, bool> },
-    Candidate { votes: BTreeMap<NodeId, bool> },
+    PreCandidate {
+        votes: BTreeMap<NodeId, bool>,
+        /// The votes of this node's election in the current term, if that election has timed out
+        /// undecided. A voter with a slow disk can still decide it.
+        open_election: Option<BTreeMap<NodeId, bool>>,
+    },
+    Candidate {
+        votes: BTreeMap<NodeId, bool>,
+    },
     Leader(Box<LeaderState>),
 }
 
@@ -218,7 +225,7 @@ impl Core {
         self.set_time(now);
         let elapsed_ms = self.now.since(self.last_tick);
         self.last_tick = self.now;
-        if self.is_stopped() {
+        if self.halted {
             return;
         }
         match self.state {
@@ -231,7 +238,7 @@ impl Core {
     /// Handles a message from a peer. The content is treated as untrusted, and is checked so that
     /// it cannot break this node's invariants.
     pub fn receive(&mut self, envelope: Envelope) {
-        if self.is_stopped() || envelope.to != self.id {
+        if self.halted || envelope.to != self.id {
             return;
         }
         if envelope.from == self.id {
@@ -291,7 +298,7 @@ impl Core {
     /// Returns all work that has accumulated since the last call. New entries are put into append
     /// messages only here, so that all proposals since the last call are sent as one batch.
     pub fn output(&mut self) -> Output {
-        if !self.is_stopped() {
+        if !self.halted {
             self.send_appends();
         }
         self.write_changes();
@@ -300,8 +307,17 @@ impl Core {
     }
 
     /// Queues a message for output. If the current term and vote are not on disk yet, the message
-    /// is held back until they are.
+    /// is held back until they are, unless it promises nothing. A follower's replies to heartbeats
+    /// and its rejections promise nothing, so it can follow a new leader without its disk.
     fn send(&mut self, to: NodeId, term: Term, message: Message) {
+        let promises_nothing = self.state == RoleState::Follower
+            && matches!(
+                message,
+                Message::HeartbeatReply { .. } | Message::AppendRejected { .. }
+            );
+        if self.disk.failed && !promises_nothing {
+            return;
+        }
         let envelope = Envelope {
             from: self.id,
             incarnation: self.incarnation,
@@ -309,7 +325,7 @@ impl Core {
             term,
             message,
         };
-        if self.disk.has_stored_term() || mutated!(SendsBeforeTermIsStored) {
+        if promises_nothing || self.disk.has_stored_term() || mutated!(SendsBeforeTermIsStored) {
             self.output.messages.push(envelope);
         } else {
             self.disk.delay(envelope);

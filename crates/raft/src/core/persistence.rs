@@ -12,20 +12,41 @@ use crate::message::{Envelope, Message, SnapshotMeta};
 
 use super::{Core, CoreEvent, RoleState};
 
+/// A write is slow if it takes at least this long.
+const SLOW_WRITE_MS: u64 = 200;
+
+/// A leader hands over only if its own write takes this many times as long as the other voters
+/// needed to commit it. Otherwise nodes on the same slow storage would pass leadership around.
+const SLOWER_BY: u64 = 4;
+
+/// A write that the disk has not finished yet.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+struct PendingWrite {
+    id: WriteId,
+    /// The last log index that will be on disk after this write.
+    last: Index,
+    began_at: NodeTime,
+    /// How long the other voters needed to commit the write's entries, if they have done so.
+    committed_after_ms: Option<u64>,
+}
+
 /// Tracks which of the core's changes are on disk, are being written, or still have to be written.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(super) struct Persistence {
     /// The index up to which the current log is on disk.
     pub(super) persisted: Index,
     /// Whether a disk write has failed. After a failure, the node no longer votes or acknowledges
-    /// entries.
+    /// entries, and keeps the log in memory only.
     pub(super) failed: bool,
     /// The id of the last write that the core has handed to the caller.
     newest: WriteId,
     /// The id of the last write that has finished.
     finished: WriteId,
-    /// The unfinished writes, each with the last log index that will be on disk after that write.
-    in_progress: VecDeque<(WriteId, Index)>,
+    in_progress: VecDeque<PendingWrite>,
+    /// The time since which every finished write has been slow. `None` if the last one was quick.
+    slow_since: Option<NodeTime>,
+    /// After a failure: the commit index behind which entries wait, and since when they do.
+    stuck: Option<(Index, NodeTime)>,
     /// The start of the timeout for a hung disk: when a write last finished, or when the idle disk
     /// got a new write. `None` while no write is pending.
     busy_since: Option<NodeTime>,
@@ -53,6 +74,8 @@ impl Persistence {
             finished: WriteId(0),
             in_progress: VecDeque::new(),
             busy_since: None,
+            slow_since: None,
+            stuck: None,
             term_write: WriteId(0),
             term_changed: false,
             entries_from: None,
@@ -71,8 +94,31 @@ impl Persistence {
             .is_some_and(|since| now.since(since) >= timeout_ms)
     }
 
+    /// Returns whether this disk has been slow for `timeout_ms`, while the other voters commit
+    /// entries much faster without it.
+    pub(super) fn is_outrun(&self, now: NodeTime, timeout_ms: u64) -> bool {
+        self.in_progress.front().is_some_and(|write| {
+            let taken_ms = now.since(write.began_at);
+            let is_slower = |others_ms: u64| taken_ms >= SLOW_WRITE_MS.max(SLOWER_BY * others_ms);
+            write.committed_after_ms.is_some_and(is_slower)
+                && now.since(self.slow_since.unwrap_or(write.began_at)) >= timeout_ms
+        })
+    }
+
+    /// Records that the log is committed up to `index`, for [`Persistence::is_outrun`].
+    pub(super) fn committed(&mut self, index: Index, now: NodeTime) {
+        let end = self.in_progress.partition_point(|it| it.last <= index);
+        let writes = self.in_progress.range_mut(..end).rev();
+        for write in writes.take_while(|it| it.committed_after_ms.is_none()) {
+            write.committed_after_ms = Some(now.since(write.began_at));
+        }
+    }
+
     pub(super) fn exclude_pause(&mut self, ms: u64) {
         self.busy_since = self.busy_since.map(|since| since.plus(ms));
+        for write in &mut self.in_progress {
+            write.began_at = write.began_at.plus(ms);
+        }
     }
 
     /// Drops the vote requests that are still waiting for the disk. If they were sent after a long
@@ -108,8 +154,8 @@ impl Persistence {
     fn truncated(&mut self, from: Index) {
         let kept = from.previous();
         self.persisted = self.persisted.min(kept);
-        for (_, last) in &mut self.in_progress {
-            *last = (*last).min(kept);
+        for write in &mut self.in_progress {
+            write.last = write.last.min(kept);
         }
     }
 
@@ -125,11 +171,12 @@ impl Persistence {
     /// now be sent.
     fn finish(&mut self, write: WriteId, now: NodeTime) -> Vec<Envelope> {
         self.finished = self.finished.max(write);
-        while let Some((id, last)) = self.in_progress.front() {
-            if *id > write {
-                break;
-            }
-            self.persisted = self.persisted.max(*last);
+        if let Some(oldest) = self.in_progress.front().filter(|it| it.id <= write) {
+            let is_slow = now.since(oldest.began_at) >= SLOW_WRITE_MS;
+            self.slow_since = is_slow.then(|| self.slow_since.unwrap_or(oldest.began_at));
+        }
+        while let Some(done) = self.in_progress.front().filter(|it| it.id <= write) {
+            self.persisted = self.persisted.max(done.last);
             self.in_progress.pop_front();
             self.busy_since = Some(now);
         }
@@ -158,12 +205,11 @@ impl Core {
             RoleState::Leader(_) => self.advance_commit(),
             _ => self.acknowledge(),
         }
-        self.release_committed();
     }
 
     /// Returns whether the disk hangs: it has pending writes, and has finished none for
     /// [`Settings::disk_timeout_ms`]. Until the disk finishes a write, this node starts no
-    /// election, and gives up leadership if there is another voter.
+    /// election.
     ///
     /// [`Settings::disk_timeout_ms`]: crate::settings::Settings::disk_timeout_ms
     pub fn disk_hangs(&self) -> bool {
@@ -172,15 +218,41 @@ impl Core {
             && !mutated!(IgnoresHangingDisk)
     }
 
+    /// Returns whether this node could store a vote now.
+    pub(super) fn can_store(&self) -> bool {
+        !self.disk.failed && !self.disk_hangs()
+    }
+
     /// Notifies the core that a disk write has failed. From then on, this node does not lead, vote
-    /// or acknowledge entries.
+    /// or acknowledge entries. It still applies the entries that the other voters commit.
     pub fn write_failed(&mut self) {
+        self.output.messages.clear();
         if matches!(self.state, RoleState::Leader(_)) {
-            self.step_down(None);
+            self.resign();
         }
+        self.abandon_election();
         self.disk.failed = true;
         self.disk.delayed.clear();
-        self.output.messages.clear();
+        self.disk.in_progress = VecDeque::new();
+        self.incoming_snapshot = None;
+    }
+
+    /// Returns whether this node's disk has failed, and the leader commits nothing without it.
+    /// `commit` is the leader's commit index. The node then stops replying to heartbeats, so that
+    /// it does not keep a leader in office that will never commit again.
+    pub(super) fn is_missed_by_leader(&mut self, commit: Index) -> bool {
+        let waits = self.disk.failed && commit < self.log.last().index;
+        let before = self.disk.stuck.filter(|(index, _)| *index == commit);
+        self.disk.stuck = waits.then(|| before.unwrap_or((commit, self.now)));
+        self.disk
+            .stuck
+            .is_some_and(|(_, since)| self.now.since(since) >= self.settings.disk_timeout_ms)
+    }
+
+    /// Stops the core permanently, because its store or its state machine is unusable.
+    pub(crate) fn shut_down(&mut self) {
+        self.write_failed();
+        self.halted = true;
     }
 
     /// Combines all changes since the last call into one [`Write`], and adds it to the output.
@@ -200,8 +272,12 @@ impl Core {
         if std::mem::take(&mut disk.term_changed) {
             disk.term_write = disk.newest;
         }
-        disk.in_progress
-            .push_back((disk.newest, self.log.last().index));
+        disk.in_progress.push_back(PendingWrite {
+            id: disk.newest,
+            last: self.log.last().index,
+            began_at: self.now,
+            committed_after_ms: None,
+        });
         disk.busy_since.get_or_insert(self.now);
         self.output.writes.push(Write {
             id: disk.newest,

@@ -16,6 +16,9 @@ pub(super) struct Progress {
     pub(super) incarnation: Option<Incarnation>,
     /// The index up to which the member has stored the leader's log.
     pub(super) matched: Index,
+    /// The index up to which the member has the leader's log, at least in memory. Flow control uses
+    /// this index, so that a member with a slow disk keeps getting entries.
+    pub(super) received: Index,
     /// The index of the next entry to send to the member.
     pub(super) next: Index,
     pub(super) flow: Flow,
@@ -93,6 +96,7 @@ impl Progress {
         Progress {
             incarnation: None,
             matched: Index(0),
+            received: Index(0),
             next,
             flow: Flow::Probe { waiting: false },
             heard_at: None,
@@ -131,7 +135,7 @@ impl Progress {
     /// Switches to probe mode, which sends one message at a time, starting after the last entry
     /// that is known to match.
     pub(super) fn probe(&mut self, now: NodeTime) {
-        self.next = self.matched.next();
+        self.next = self.received.next();
         self.flow = Flow::Probe { waiting: false };
         self.advanced_at = now;
     }
@@ -148,30 +152,48 @@ impl Progress {
     /// higher than any that the member acknowledged before.
     pub(super) fn acknowledged(&mut self, matched: Index, now: NodeTime) -> bool {
         let is_new = matched > self.matched;
-        if is_new {
-            self.matched = matched;
+        self.matched = self.matched.max(matched);
+        self.has_received(matched, now);
+        is_new
+    }
+
+    /// Records that the member has applied the log up to `applied`. Applied entries are committed,
+    /// so they match the leader's log up to its index `commit`.
+    pub(super) fn has_applied(&mut self, applied: Index, commit: Index, now: NodeTime) {
+        self.applied = self.applied.max(applied);
+        let received = applied.min(commit);
+        // Keep probing at a later index: a member that replays its log has more than it has
+        // applied.
+        let probes_later = matches!(self.flow, Flow::Probe { .. }) && received.next() < self.next;
+        if received > self.received && !probes_later {
+            self.has_received(received, now);
+        }
+    }
+
+    fn has_received(&mut self, index: Index, now: NodeTime) {
+        if index > self.received {
+            self.received = index;
             self.advanced_at = now;
         }
-        self.next = self.next.max(self.matched.next());
+        self.next = self.next.max(self.received.next());
         match &mut self.flow {
             Flow::Probe { .. } => {
-                self.next = self.matched.next();
+                self.next = self.received.next();
                 self.flow = Flow::Replicate {
                     inflight: VecDeque::new(),
                 };
             }
             Flow::Replicate { inflight } => {
-                while inflight.front().is_some_and(|(last, _)| *last <= matched) {
+                while inflight.front().is_some_and(|(last, _)| *last <= index) {
                     inflight.pop_front();
                 }
             }
             Flow::Snapshot { snapshot, .. } => {
-                if self.matched >= snapshot.last.index {
+                if self.received >= snapshot.last.index {
                     self.probe(now);
                 }
             }
         }
-        is_new
     }
 
     /// Returns whether flow control allows another append message to the member.

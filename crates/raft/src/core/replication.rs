@@ -104,7 +104,7 @@ impl Core {
         };
         let is_current = match progress.flow {
             Flow::Probe { .. } => previous == progress.next.previous(),
-            Flow::Replicate { .. } => previous > progress.matched,
+            Flow::Replicate { .. } => previous > progress.received,
             Flow::Snapshot { .. } => false,
         };
         if !is_current {
@@ -134,10 +134,14 @@ impl Core {
         for progress in leader.progress.values_mut() {
             let stalled = now.since(progress.advanced_at) >= timeout_ms;
             match &progress.flow {
-                Flow::Replicate { inflight }
-                    if stalled && !inflight.is_empty() && progress.matched < last =>
-                {
-                    progress.probe(now);
+                Flow::Replicate { inflight } if stalled && progress.matched < last => {
+                    if inflight.is_empty() {
+                        // The member has all entries. Send an empty append message, in case only
+                        // the acknowledgement was lost.
+                        (progress.commit_sent, progress.advanced_at) = (Index(0), now);
+                    } else {
+                        progress.probe(now);
+                    }
                 }
                 Flow::Probe { waiting: true } if stalled => progress.repeat_probe(),
                 _ => {}
@@ -188,15 +192,23 @@ impl Core {
     pub(super) fn on_append(
         &mut self,
         from: NodeId,
-        previous: Position,
+        mut previous: Position,
         commit: Index,
-        entries: Vec<Entry>,
+        mut entries: Vec<Entry>,
     ) {
         if !self.accept_leader(from) {
             return;
         }
+        // Skip the entries that are committed here, and keep the rest. With a slow disk, this node
+        // commits entries before the leader learns that it has them.
+        if let Some(at) = entries.iter().position(|it| it.index == self.commit)
+            && self.log.holds(entries[at].position())
+        {
+            previous = entries[at].position();
+            entries.drain(..=at);
+        }
         if previous.index < self.commit {
-            // The message starts below this node's commit index, because it is old or this node has
+            // The message ends below this node's commit index, because it is old or this node has
             // restarted. Acknowledge up to the commit index: committed entries always match the
             // leader's log.
             self.matched = self.matched.max(self.commit);

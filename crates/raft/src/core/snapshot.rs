@@ -40,8 +40,8 @@ impl Core {
             return;
         }
         assert!(
-            meta.last.index <= self.applied && meta.last.index <= self.disk.persisted,
-            "a snapshot contains only applied entries that are on disk"
+            meta.last.index <= self.applied,
+            "a snapshot contains only applied entries"
         );
         let for_its_size = (meta.size_bytes as usize).min(self.settings.max_log_bytes) / 8;
         let tail_bytes = self.settings.tail_bytes.max(for_its_size);
@@ -219,7 +219,7 @@ impl Core {
         offset: u64,
         data: Bytes,
     ) {
-        if !self.accept_leader(from) {
+        if !self.accept_leader(from) || self.disk.failed {
             return;
         }
         if meta.last.index <= self.commit && !mutated!(SnapshotLowersCommit) {

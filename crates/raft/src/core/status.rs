@@ -165,8 +165,13 @@ impl Core {
         self.removed
     }
 
-    /// Returns whether the core has stopped permanently, because a Raft invariant was violated, the
-    /// cluster has banned this node's data directory, or a disk write has failed.
+    /// Returns whether the core no longer even follows a leader.
+    pub(crate) fn is_halted(&self) -> bool {
+        self.halted
+    }
+
+    /// Returns whether the core has stopped voting for good, because a Raft invariant was violated,
+    /// the cluster has banned this node's data directory, or a disk write has failed.
     pub fn is_stopped(&self) -> bool {
         self.halted || self.disk.failed
     }

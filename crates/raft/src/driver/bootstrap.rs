@@ -118,7 +118,7 @@ impl<F: Files> Node<F> {
         // The store may still have the id of a cluster whose creation was interrupted. Overwrite
         // that id.
         if let Err(error) = identity.set_cluster(cluster) {
-            self.disk_failed(error.to_string());
+            self.store_failed(error.to_string());
             return false;
         }
         self.joined(cluster);
@@ -155,7 +155,7 @@ impl<F: Files> Node<F> {
                 self.joined(cluster);
                 self.bootstrap.persisted(cluster);
             }
-            Err(error) => self.disk_failed(error),
+            Err(error) => self.store_failed(error),
         }
     }
 
@@ -175,7 +175,7 @@ impl<F: Files> Node<F> {
                     incarnation,
                 });
             }
-            Err(error) => self.disk_failed(error),
+            Err(error) => self.store_failed(error),
         }
     }
 

@@ -15,6 +15,10 @@ use crate::store::files::Files;
 /// The interval between two measurements of the free disk space.
 const MEASURE_MS: u64 = 5_000;
 
+/// A hanging disk counts as failed once the log in memory has grown by this much, beyond the size
+/// at which a snapshot was due. The node then queues no more writes, and drops applied entries.
+const MAX_UNWRITTEN_BYTES: u64 = 64 * 1024 * 1024;
+
 /// The state of the periodic check for free disk space.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct DiskSpace {
@@ -34,7 +38,14 @@ impl<F: Files> Node<F> {
     /// Reports when the disk starts or stops hanging, and periodically requests a measurement of
     /// the free space.
     pub(super) fn check_disk(&mut self) {
-        let hangs = self.instance.core.disk_hangs();
+        let core = &self.instance.core;
+        let hangs = core.disk_hangs();
+        let usual = (core.newest_snapshot_bytes().unwrap_or(0) / 2)
+            .max(self.config.snapshot_after_bytes as u64);
+        if hangs && core.uncovered_bytes() as u64 > usual.saturating_add(MAX_UNWRITTEN_BYTES) {
+            let mib = MAX_UNWRITTEN_BYTES >> 20;
+            self.disk_failed(format!("the disk hangs, and {mib} MiB wait for it"));
+        }
         match &self.trouble {
             None | Some(Trouble::Snapshot(_)) if hangs => self.report_trouble(Trouble::DiskHangs),
             Some(Trouble::DiskHangs) if !hangs => {

@@ -150,8 +150,19 @@ impl Handle {
     /// Returns the status that the node's thread has published last. It is normally only some
     /// milliseconds old.
     pub fn status(&self) -> Status {
-        let status = crate::unpoisoned(self.shared.status.lock()).clone();
-        status.expect("it is published before the handle exists")
+        self.with_status(Status::clone)
+    }
+
+    /// Calls `look` with the status, without copying it. `look` must not block. This method is not
+    /// a stable interface.
+    #[doc(hidden)]
+    pub fn with_status<T>(&self, look: impl FnOnce(&Status) -> T) -> T {
+        let status = crate::unpoisoned(self.shared.status.lock());
+        look(
+            status
+                .as_ref()
+                .expect("it is published before the handle exists"),
+        )
     }
 
     /// Returns a reader for the lease that lets this node serve reads from its own state. The

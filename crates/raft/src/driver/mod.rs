@@ -25,8 +25,8 @@
 //! - **Order.** Each worker runs its jobs in the order of its queue. A snapshot to restore goes
 //!   through the applier's queue, so it stays in order with the entries.
 //! - **Failures.** A failed log write is never retried: the node does not lead, vote or acknowledge
-//!   until it is restarted. While a write hangs, the node leads only if it is the only voter. A
-//!   panic in any thread ends the process. A failed snapshot is retried later.
+//!   until it is restarted. With a slow, hanging or failed disk, it still applies what the other
+//!   voters commit. A panic in any thread ends the process. A failed snapshot is retried later.
 //! - **Pauses.** Time in which the process did not run is excluded from timeouts. All received
 //!   messages are read before a peer is considered to have timed out.
 //! - **Limits.** The queue of proposals is bounded, the core's settings bound its output, and the

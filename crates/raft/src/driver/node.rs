@@ -400,7 +400,7 @@ impl<F: Files> Node<F> {
         if let Stopping::TransferringLeadership(end) = self.stopping {
             until = until.min(end);
         }
-        if !self.instance.core.is_stopped() {
+        if !self.instance.core.is_halted() {
             until = until.min(self.instance.core.next_deadline());
         }
         if let Some(deadline) = self.transport.next_deadline() {

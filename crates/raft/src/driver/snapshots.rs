@@ -125,7 +125,9 @@ impl<F: Files> Node<F> {
         self.snapshots.is_requested = true;
         self.snapshots.not_before = self.now.plus(RETRY_MS);
         self.counters.snapshots_failed += 1;
-        self.report_trouble(Trouble::Snapshot(error));
+        if !self.instance.core.is_stopped() {
+            self.report_trouble(Trouble::Snapshot(error));
+        }
     }
 
     /// Handles a failure to read a snapshot chunk for a follower. If the unreadable snapshot is the

@@ -92,7 +92,7 @@ pub enum Trouble {
     )]
     Disk(String),
     /// A write to the log hangs. Until the write finishes, the node starts no election, and gives
-    /// up leadership if there is another voter.
+    /// up leadership if the other voters form a majority.
     #[error("the disk hangs while writing the log: this node takes no part until it responds")]
     DiskHangs,
     /// The node has stopped permanently, because its log contradicts another node's log or a
@@ -202,32 +202,29 @@ impl<F: Files> Node<F> {
     /// Logs a problem as an error, and shows it in the status in place of any earlier problem.
     pub(super) fn report_trouble(&mut self, trouble: Trouble) {
         log::error!("raft {}: {trouble}", self.config.group);
-        // If the core has stopped, fail all of this node's proposals. A stopped core no longer
-        // tracks the leader, so commands could not be routed.
-        match trouble {
-            Trouble::Disk(_) => self.client.stop(ProposalError::DiskFailed),
-            Trouble::Halted { .. } => self.client.stop(ProposalError::Halted),
-            Trouble::Removed
-            | Trouble::Unfinished(_)
-            | Trouble::Snapshot(_)
-            | Trouble::DiskHangs => {}
-        }
         self.trouble = Some(trouble);
     }
 
-    /// Stops the node's Raft work and reports `error`, because the log cannot be written or the
-    /// store cannot be opened.
+    /// Reports that the log cannot be written. The node keeps following the leader in memory.
     pub(super) fn disk_failed(&mut self, error: String) {
         self.instance.core.write_failed();
-        self.lease.end();
         self.report_trouble(Trouble::Disk(error.clone()));
         self.notify(NodeEvent::DiskFailed(error));
+    }
+
+    /// Stops the node's Raft work, because its store cannot be created or opened.
+    pub(super) fn store_failed(&mut self, error: String) {
+        self.instance.core.shut_down();
+        self.lease.end();
+        self.client.stop(ProposalError::DiskFailed);
+        self.disk_failed(error);
     }
 
     /// Reports that the core has stopped permanently because of the problem `what` at position
     /// `at`. Also ends the lease for local reads.
     pub(super) fn halted(&mut self, at: Position, what: String) {
         self.lease.end();
+        self.client.stop(ProposalError::Halted);
         self.report_trouble(Trouble::Halted {
             at,
             what: what.clone(),

@@ -177,7 +177,7 @@ impl<F: Files> Node<F> {
                 self.counters.snapshots_restored += 1;
             }
             WorkerReport::RestoreFailed(meta, error) => {
-                core.write_failed();
+                core.shut_down();
                 let what = format!("cannot restore the snapshot: {error}");
                 self.halted(meta.last, what);
             }

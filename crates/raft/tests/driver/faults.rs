@@ -179,8 +179,11 @@ fn a_leader_whose_disk_fails_steps_down_and_another_takes_over() {
         matches!(cluster.status(failed).trouble, Some(Trouble::Disk(_)))
     });
     assert_ne!(cluster.status(failed).role, Role::Leader);
-    let answer = cluster.propose(failed, "put a 2");
-    assert_eq!(answer, Err(ProposalError::DiskFailed));
+    cluster.expect(failed, "put a 2", "ok");
+    eventually("it follows the log in memory", || {
+        let status = cluster.status(failed);
+        status.applied > status.persisted && status.lease_until.is_some()
+    });
     let is_failure = |event: &NodeEvent| matches!(event, NodeEvent::DiskFailed(_));
     assert!(cluster.nodes[failed].has_event(is_failure));
     let others = cluster.others(failed);

@@ -251,6 +251,15 @@ impl Cluster {
         }
     }
 
+    /// Finishes all writes of a node with one sync, as the driver does.
+    pub fn sync_batch(&mut self, n: u64) {
+        let node = self.node(n);
+        if let Some(last) = node.writes.back().map(|it| it.id) {
+            node.writes.drain(..).for_each(|it| node.disk.write(it));
+            self.with(n, |core| core.persisted(last));
+        }
+    }
+
     /// A crash cuts the current writes short: only their hard states reach the disk.
     pub fn tear_writes(&mut self, n: u64) {
         let node = self.node(n);

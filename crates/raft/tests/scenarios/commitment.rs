@@ -52,10 +52,7 @@ fn two_followers_can_commit_an_entry_before_the_leader_has_it_on_disk() {
     let position = cluster.propose(1, "a").expect("the leader accepts it");
     cluster.settle();
     assert_eq!(cluster.core(1).commit(), position.index);
-    assert!(
-        cluster.applied(1).is_empty(),
-        "it only applies entries that are on its disk"
-    );
+    assert_eq!(cluster.applied(1), ["a"]);
 }
 
 /// A cluster with a leader, in which a new commit index waits for other entries.

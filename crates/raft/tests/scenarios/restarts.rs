@@ -180,7 +180,7 @@ fn a_node_with_a_failed_disk_neither_leads_nor_votes_nor_acknowledges() {
     assert!(cluster.propose(1, "a").is_err());
     cluster.propose(leader, "b").expect("the leader accepts it");
     cluster.run(500);
-    assert!(cluster.applied(1).is_empty());
+    assert_eq!(cluster.applied(1), ["b"]);
     assert_eq!(cluster.applied(leader), ["b"]);
     cluster.crash(5 - leader);
     cluster.run(100);

@@ -122,7 +122,8 @@ impl World {
         };
         let (from, mut to) = (process.commit, process.core.commit());
         if process.failed {
-            // The core's last output before the disk failed was not written.
+            // Leave out the entries that the core has only in memory.
+            to = to.min(process.log.last()).max(from);
             while to > from && process.log.term_at(to) != process.core.term_at(to) {
                 to = to.previous();
             }
@@ -170,13 +171,10 @@ impl World {
             },
         )?;
         ensure(
-            self.checks != Checks::All || self.nodes[at].has_durably(entry.position()),
-            "applied entries are on disk",
+            entry.index <= process.core.commit(),
+            "applied entries are committed",
             || format!("node {} applies {}", at + 1, entry.position()),
         )?;
-        let Some(process) = &mut self.nodes[at].process else {
-            return Ok(());
-        };
         let effect = process.machine.apply(entry);
         if let Some((_, false)) = effect {
             self.coverage.cover(Situation::RetryAnsweredOnce);

@@ -159,7 +159,6 @@ impl World {
         if process.snapshot_under_way
             || process.failed
             || machine.last.index <= process.newest_snapshot.index
-            || machine.last.index > process.core.persisted_index()
             || process.core.applied_index() != machine.last.index
         {
             return;
