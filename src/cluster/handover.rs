@@ -157,10 +157,13 @@ impl ClusterView {
             .any(|it| matches!(it.state, LinkState::Connected { .. }))
     }
 
-    /// Returns whether this node is ready to route clients by the replicated stick table, rather
-    /// than by its local fallback table.
-    pub(crate) fn has_agreed_table(&self) -> bool {
-        !self.node.phase().decides_alone() && self.node.is_settled()
+    /// Returns whether this node routes clients, and is not about to rejoin. It uses either the
+    /// replicated stick table, or its own table because the cluster is too slow or has no leader.
+    pub(crate) fn has_steady_table(&self) -> bool {
+        self.node.is_settled()
+            && (!self.node.phase().decides_alone()
+                || self.node.speed().is_unsteady
+                || !self.node.has_lease())
     }
 
     /// Returns this node's cluster statistics, for passing to the new process in an upgrade.

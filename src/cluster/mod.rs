@@ -20,16 +20,20 @@ mod form_command; // the command `tcpffee cluster form`
 mod handover; // prepares the node for an upgrade to a new process
 pub mod identity; // finds this node among the configured peers by MAC address
 mod link; // state that the supervisor and the sync thread share
+mod majority; // tells a lone node that a majority works without it
+pub(crate) mod notes; // sends disk trouble, orders and sticks directly to the other nodes
 mod orders; // shares drain, disable and enable orders through the Raft log
 mod own_host; // finds this node among the peers that have no `mac_address`
 pub(crate) mod own_table; // saves the sticks that this node uses without a leader
 mod peers; // host names and addresses of the peers
 pub(crate) mod raft_group; // configures and starts each of the two Raft groups
 mod runtime; // connects the replicated stick table to Raft and the proxy
+pub(crate) mod side_link; // a direct connection between two nodes
 mod start; // starts this node of the cluster
 mod stick_ids; // gives a group the same id on all nodes, even if its number differs
 pub(crate) mod sync; // keeps this node's groups and the Raft log consistent with each other
 mod ticker; // the thread that runs the stick table's periodic work
+mod watched_files; // times Raft's writes, to report a slow disk
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -66,6 +70,7 @@ use sync::thread::{HealthStatuses, SyncHandle, SyncThread};
 pub use form_command::{FormTarget, form};
 pub use handover::{ClusterCounts, Requirements};
 pub(crate) use link::GroupLink;
+use notes::Notes;
 pub(crate) use orders::{Orders, OwnOrder};
 pub(crate) use own_host::own_id_by_host;
 pub(crate) use peers::{peer_hosts, peer_names};
@@ -92,6 +97,7 @@ pub struct Cluster {
     node: Arc<Node>,
     own_table: OwnTable,
     link: Arc<GroupLink>,
+    notes: Arc<Notes>,
     registry: Arc<GroupRegistry>,
     stick_table: RaftMember,
     /// The last index of the stick table's Raft log when this process opened the log.
@@ -134,6 +140,7 @@ impl Cluster {
     /// node.
     pub fn view(&self) -> ClusterView {
         ClusterView {
+            notes: Arc::clone(&self.notes),
             unresolved: Arc::clone(&self.addresses.unresolved),
             own: self.own,
             node: self.node(),
@@ -188,6 +195,7 @@ impl Cluster {
                 is_upgrade,
             ),
             handle: Arc::clone(&self.sync),
+            notes: Arc::clone(&self.notes),
             event_log: Arc::clone(&self.event_log),
             names: Arc::clone(&self.names),
             raft: self.stick_table.handle.clone(),
@@ -263,14 +271,16 @@ impl Cluster {
     }
 
     /// Waits until the cluster has applied this node's configuration and its drain, disable and
-    /// enable orders, for at most `APPLY_TIMEOUT`. Does not wait while this node serves without a
-    /// leader.
+    /// enable orders, for at most `APPLY_TIMEOUT`. A node that serves alone waits only until
+    /// the nodes that it hears have its orders.
     pub(crate) fn await_applied(&self, generation: &Generation) {
         self.sync.wake();
         let clock = Clock::start();
         let deadline = clock.now() + APPLY_TIMEOUT;
+        let is_delivering =
+            || self.node.has_lease() && !self.link.orders().undelivered().is_empty();
         while !sync::is_applied(&self.link, generation)
-            && !self.node.phase().is_alone()
+            && (!self.node.phase().is_alone() || is_delivering())
             && clock.now() < deadline
         {
             std::thread::sleep(Duration::from_millis(5));
@@ -288,6 +298,14 @@ impl Cluster {
     /// The stick may still exist. The text gives the reason.
     pub fn remove_entry(&self, key: Key) -> Result<(), String> {
         self.node.remove(key)
+    }
+
+    /// Sends the sticks that this node uses alone to the proxies that it reaches, before a stop.
+    pub(crate) fn share_sticks(&self, config: &ProcessSettings) {
+        if self.node.phase().is_alone() {
+            self.notes
+                .share_sticks(&notes::connected(&self.stick_table.status()), config);
+        }
     }
 
     /// Saves the sticks that this node has used without a leader, and blocks until they are on
@@ -346,6 +364,7 @@ pub struct ClusterView {
     pub stick_table: RaftMember,
     /// This node's member of the Raft group that replicates the health-check votes.
     pub healthchecks: RaftMember,
+    pub(crate) notes: Arc<Notes>,
     sync: Arc<SyncHandle>,
     names: Arc<NodeNames>,
 }
@@ -368,6 +387,11 @@ impl ClusterView {
     /// must run `tcpffee cluster form`.
     pub(crate) fn lost_majority(&self) -> Option<String> {
         self.sync.lost_majority().map(|it| it.to_string())
+    }
+
+    /// Returns a node that belongs to a majority that works without this node, if one is known.
+    pub(crate) fn node_of_majority(&self) -> Option<NodeId> {
+        self.sync.node_of_majority()
     }
 
     /// Returns the names of the peers whose host names have never resolved to an address.

@@ -88,6 +88,19 @@ pub(crate) struct Orders {
     /// Whether the Raft log keeps a group's `--keep` order after the group is removed from a
     /// configuration file. Nodes of earlier versions end such an order.
     log_keeps_removed: bool,
+    /// The orders that other nodes have sent directly, and that this node has yet to apply.
+    direct: BTreeMap<u64, GroupOrder>,
+    /// The orders that were exchanged directly, while their groups have a queued order. Such an
+    /// order may reach the Raft log late, and is then older than the queued one.
+    exchanged: Vec<GroupOrder>,
+}
+
+/// An operator's order that a node sends directly to the others, because the Raft log is slow.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub(crate) struct DirectOrder {
+    order: GroupOrder,
+    /// The log index of the group's last order, as far as the sender knew.
+    seen: u64,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -100,6 +113,8 @@ struct Unsent {
     /// The log index of the last drain, disable or enable order for this group, as far as this node
     /// knew when it queued the new order.
     seen: Index,
+    /// Whether a command on this node has caused this order, and the other nodes lack it.
+    needs_delivery: bool,
 }
 
 impl Unsent {
@@ -109,7 +124,15 @@ impl Unsent {
             order,
             number,
             seen,
+            needs_delivery: number.is_some(),
         }
+    }
+
+    fn undelivered(&self) -> Option<DirectOrder> {
+        self.needs_delivery.then_some(DirectOrder {
+            order: self.order,
+            seen: self.seen.0,
+        })
     }
 }
 
@@ -143,14 +166,15 @@ impl Orders {
     /// and those in the Raft log. `ends` selects the groups by their identity hash.
     pub fn end_plain(&mut self, log: &LogView, ends: impl Fn(u64) -> bool) {
         let is_ending = |order: GroupOrder| order.is_plain() && ends(order.group);
-        for unsent in self.unsent.values_mut().filter(|it| is_ending(it.order)) {
-            unsent.order = unsent.order.without_plain();
+        for logged in log.roles.orders.values().filter(|it| is_ending(it.order)) {
+            self.unsent.entry(logged.order.group).or_insert(Unsent::new(
+                logged.order,
+                None,
+                Some(logged),
+            ));
         }
-        let logged = &log.roles.orders;
-        for order in logged.values().map(|it| it.order) {
-            if is_ending(order) && !self.unsent.contains_key(&order.group) {
-                self.derive(order.without_plain(), logged);
-            }
+        for unsent in self.unsent.values_mut().filter(|it| is_ending(it.order)) {
+            (unsent.order, unsent.needs_delivery) = (unsent.order.without_plain(), true);
         }
     }
 
@@ -336,8 +360,16 @@ impl Orders {
     fn forget_done(&mut self, logged: &BTreeMap<u64, LoggedOrder>) {
         self.unsent.retain(|group, unsent| {
             let newer = logged.get(group).filter(|it| it.at > unsent.seen);
+            if let Some(late) =
+                newer.filter(|it| it.order != unsent.order && self.exchanged.contains(&it.order))
+            {
+                unsent.seen = late.at;
+                return true;
+            }
             !newer.is_some_and(|it| unsent.number.is_none() || it.order == unsent.order)
         });
+        self.exchanged
+            .retain(|it| self.unsent.contains_key(&it.group));
     }
 
     fn ops(&self) -> Vec<Op> {
@@ -351,5 +383,68 @@ impl Orders {
                 })
         };
         self.unsent.values().map(op).collect()
+    }
+}
+
+/// Methods for the orders that nodes send each other directly, while the Raft log is slow.
+impl Orders {
+    /// Returns the operators' orders that neither the Raft log nor another node has.
+    pub fn undelivered(&self) -> Vec<DirectOrder> {
+        self.unsent
+            .values()
+            .filter_map(Unsent::undelivered)
+            .collect()
+    }
+
+    fn note_exchanged(&mut self, orders: &[DirectOrder]) {
+        for it in orders {
+            if !self.exchanged.contains(&it.order) {
+                self.exchanged.push(it.order);
+            }
+        }
+    }
+
+    pub fn note_delivered(&mut self, orders: &[DirectOrder]) {
+        self.note_exchanged(orders);
+        for unsent in self.unsent.values_mut() {
+            unsent.needs_delivery &= !unsent.undelivered().is_some_and(|it| orders.contains(&it));
+        }
+    }
+
+    /// Accepts another node's orders, unless the Raft log or this node has one that the sender did
+    /// not know. They are queued for the log too, in case the sender never returns.
+    pub fn take_direct(&mut self, orders: &[DirectOrder], log: &LogView) {
+        self.note_exchanged(orders);
+        for &DirectOrder { order, seen } in orders {
+            let logged = log.roles.orders.get(&order.group);
+            let own = self.unsent.get(&order.group).and_then(Unsent::undelivered);
+            if own.is_none() && logged.is_none_or(|it| it.at.0 <= seen) {
+                self.unsent.insert(
+                    order.group,
+                    Unsent {
+                        seen: Index(seen),
+                        ..Unsent::new(order, None, None)
+                    },
+                );
+                self.direct.insert(order.group, order);
+            }
+        }
+    }
+
+    /// Returns the changes of this node's `groups` that the newly accepted orders cause.
+    pub(super) fn follow_direct(
+        &mut self,
+        groups: impl Iterator<Item = OwnOrder>,
+    ) -> Vec<(OwnOrder, Option<Status>)> {
+        let direct = std::mem::take(&mut self.direct);
+        let follow = |group: OwnOrder| {
+            let order = *direct.get(&group.order.group)?;
+            (!self.is_unsent(order.group)).then(|| (group.following(order, true), order.status))
+        };
+        if direct.is_empty() {
+            Vec::new()
+        } else {
+            groups.filter_map(follow).collect()
+        }
     }
 }

@@ -19,7 +19,7 @@ use crate::stick_table::replicated::node::{Absence, Node};
 use crate::stick_table::save::{self, KeyShape, TableSaver};
 use crate::stick_table::standalone::restore::RestoredEntry;
 use crate::util::clock::Clock;
-use crate::util::state_file::{Disk, KeptFile, RealDisk};
+use crate::util::kept_file::{Disk, KeptFile, RealDisk};
 use crate::util::{counted, threads};
 
 /// The number of threads that [`OwnTable`] starts. Two save the fallback stick table, and one
@@ -184,10 +184,7 @@ impl AbsenceFile {
         } else {
             let bytes = absence
                 .and_then(|absence| serde_json::to_vec(&AbsenceContent { version, absence }).ok());
-            if let Err(error) = self.file.write(bytes) {
-                let path = self.file.path().display();
-                log::error!("cannot update {path}: {error}; trying again until it works");
-            }
+            self.file.write(bytes);
         }
         !self.file.is_unsaved()
     }

@@ -17,13 +17,13 @@ use tcpffee_raft::ids::{ClusterId, NodeId};
 use tcpffee_raft::lease::LeaseWriter;
 use tcpffee_raft::membership::Statement;
 use tcpffee_raft::settings::{MAX_HEARTBEAT_MS, Settings};
-use tcpffee_raft::store::files::SystemFiles;
 use tcpffee_raft::wire::hello::SharedSettings;
 use tcpffee_raft::wire::secrets::{SecretError, Secrets};
 
 use super::events::EventRecorder;
 use super::identity::node_id;
 use super::peers;
+use super::watched_files::WatchedFiles;
 use crate::config::{Environment, IpNetwork, KeyType, PeerSettings, ProcessSettings};
 use crate::health::votes;
 use crate::net::resolve::Resolver;
@@ -133,7 +133,7 @@ impl RaftMember {
         let notify = Box::new(move |event| recorder.record(&event));
         Ok(RaftMember {
             group,
-            handle: driver::start_preloaded(SystemFiles, config, lease, machine, seed, notify)?,
+            handle: driver::start_preloaded(WatchedFiles, config, lease, machine, seed, notify)?,
             leader_changes,
         })
     }

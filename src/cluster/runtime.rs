@@ -18,6 +18,7 @@ use crate::proxy::{Completer, View};
 use crate::stick_table::Ticket;
 use crate::stick_table::question::Question;
 use crate::stick_table::replicated::Replica;
+use crate::stick_table::replicated::node::LogProgress;
 use crate::stick_table::replicated::node::runtime::Runtime;
 use crate::stick_table::route::Route;
 use crate::util::clock::{Clock, Millis};
@@ -28,6 +29,7 @@ pub(super) struct NodeRuntime {
     clock: Clock,
     replica: Arc<Replica>,
     raft: OnceLock<(Handle, SharedVotes)>,
+    checks_raft: OnceLock<Handle>,
     sync: Arc<SyncHandle>,
     absence_changes: (Sender<()>, Receiver<()>),
     has_started_cold: AtomicBool,
@@ -47,6 +49,7 @@ impl NodeRuntime {
             clock: Clock::start(),
             replica,
             raft: OnceLock::new(),
+            checks_raft: OnceLock::new(),
             sync,
             absence_changes: bounded(1),
             has_started_cold: AtomicBool::new(false),
@@ -56,9 +59,10 @@ impl NodeRuntime {
         }
     }
 
-    /// Stores the stick table's Raft handle and the shared health-check votes. Call this once Raft
-    /// has started.
-    pub fn attach_raft(&self, raft: Handle, votes: SharedVotes) {
+    /// Stores the handles of both Raft groups and the shared health-check votes. Call this once
+    /// Raft has started.
+    pub fn attach_raft(&self, raft: Handle, checks_raft: Handle, votes: SharedVotes) {
+        self.checks_raft.get_or_init(|| checks_raft);
         self.raft.get_or_init(|| (raft, votes));
     }
 
@@ -120,6 +124,21 @@ impl Runtime for Arc<NodeRuntime> {
             .unwrap_or_default()
     }
 
+    fn log_progress(&self) -> LogProgress {
+        let Some(((raft, _), checks_raft)) = self.raft.get().zip(self.checks_raft.get()) else {
+            return LogProgress::default();
+        };
+        let uncommitted = |it: &Status| {
+            (it.leader.is_some() && it.commit < it.last.index).then(|| it.commit.next())
+        };
+        LogProgress {
+            term: raft.with_status(|it| it.term),
+            uncommitted: raft
+                .with_status(uncommitted)
+                .or_else(|| checks_raft.with_status(uncommitted)),
+        }
+    }
+
     fn has_started_cold(&self) -> bool {
         self.has_started_cold.load(Ordering::Acquire)
     }
@@ -129,7 +148,10 @@ impl Runtime for Arc<NodeRuntime> {
             let status = raft.status();
             let has_read_its_log =
                 status.applied >= status.commit && !self.replica.peek_agreed().groups.is_empty();
-            has_read_its_log && !reaches_leader(&status)
+            // A leader whose own entries wait for a slow disk has nothing newer for this node.
+            let is_up_to_date =
+                status.last.term == status.term && status.commit < status.last.index;
+            has_read_its_log && (is_up_to_date || !reaches_leader(&status))
         })
     }
 

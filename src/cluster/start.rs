@@ -15,6 +15,7 @@ use tcpffee_raft::{driver, store};
 
 use super::events::EventRecorder;
 use super::identity::{LocalMacs, NodeIdError, find_own, node_id};
+use super::notes::Notes;
 use super::own_table::{self, OwnTable};
 use super::peers::{NodeNames, PeerAddresses};
 use super::raft_group::RaftGroup;
@@ -297,7 +298,11 @@ impl PreparedCluster {
         let make_machine: MakeMachine = Box::new(move || health_machine(&shared_votes));
         let lease = raft_group::lease(RaftGroup::HealthChecks, config);
         let healthchecks = start(RaftGroup::HealthChecks, lease, (make_machine, None), None)?;
-        runtime.attach_raft(stick_table.handle.clone(), health_votes.clone());
+        runtime.attach_raft(
+            stick_table.handle.clone(),
+            healthchecks.handle.clone(),
+            health_votes.clone(),
+        );
         let members = [&stick_table, &healthchecks];
         let watched_drivers = members.map(|member| member.watch(&parts.watched_loops));
         let addresses = PeerAddresses::new(parts.names, members.map(Clone::clone));
@@ -307,6 +312,7 @@ impl PreparedCluster {
             macs,
             key_type: environment.key_type,
             shared_settings: raft_group::shared_settings(config, environment.key_type),
+            notes: Notes::new(Arc::clone(&link)),
             link,
             node,
             own_table,

@@ -9,11 +9,11 @@ use serde::{Deserialize, Serialize};
 
 use super::conntrack::Conntrack;
 use super::leave::{Report, is_unreachable};
-use super::link::{ANSWER_TIMEOUT, Link, explain, out_of_order};
 use super::{
     Evacuation, FromLeaving, FromOther, Offer, Peer, Shared, check_rights, routes, with_each,
 };
 use crate::cluster;
+use crate::cluster::side_link::{ANSWER_TIMEOUT, Link, explain, out_of_order};
 use crate::config::NoQuorum;
 use crate::net::channel::is_closed;
 use crate::proxy::Proxy;
@@ -70,7 +70,7 @@ impl Shared {
         let ready = self.notices.state().ready.clone();
         let delay = match ready {
             _ if !self.proxy.is_accepting() => Some(STOPPING.to_owned()),
-            _ if !self.await_agreed_table(Duration::ZERO) => {
+            _ if !self.await_steady_table(Duration::ZERO) => {
                 Some("no leader of the cluster answers it".to_owned())
             }
             _ if self.standby.is_on() => Some("it stands aside".to_owned()),

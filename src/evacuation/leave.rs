@@ -10,12 +10,12 @@ use tcpffee_raft::wire::secrets::Secrets;
 
 use super::block::{Block, OUTBOUND};
 use super::forecast::Forecast;
-use super::link::{ANSWER_TIMEOUT, Link, explain, out_of_order};
 use super::standby::Hold;
 use super::{
     Evacuation, FromLeaving, FromOther, Peer, Shared, check_rights, held_of, netlink, with_each,
 };
 use crate::cluster;
+use crate::cluster::side_link::{ANSWER_TIMEOUT, Link, explain, out_of_order};
 use crate::proxy::{Departure, Proxy};
 use crate::util::counted;
 use crate::util::wait_until;
@@ -163,7 +163,7 @@ impl<'a> Leaving<'a> {
             return Err("this node stands aside for another move".to_owned());
         }
         let secrets = cluster::secrets(&proxy.in_force().config);
-        if !shared.await_agreed_table(LEADER_TIMEOUT) {
+        if !shared.await_steady_table(LEADER_TIMEOUT) {
             return Err("no leader of the cluster answers".to_owned());
         }
         Ok(Leaving {
@@ -214,6 +214,11 @@ impl<'a> Leaving<'a> {
     }
 
     fn offer(&self, peer: &Peer) -> io::Result<Receiver> {
+        if let Some(cluster) = &self.shared.cluster {
+            cluster
+                .notes
+                .send_sticks(peer.address, &self.proxy.in_force().config)?;
+        }
         let sessions = self.proxy.foresee_departure(&self.moving)?.moving();
         let mut link = Link::connect(peer.address, &self.secrets, &self.shared.addresses)?;
         link.send(&FromLeaving::Offer(self.shared.offer(

@@ -29,7 +29,6 @@ mod block; // blocks the packets of the virtual IPs during a move
 mod conntrack; // adds arriving connections to the firewall's connection tracking
 mod forecast; // predicts whether a move would succeed now
 mod leave; // the steps of the node that gives its connections away
-mod link; // the TCP connection between two nodes during a move
 mod netlink; // sends netlink requests to the kernel
 mod notices; // state shared with the HTTP pages `health` and `ready`
 mod receive; // the steps of the receiving node and of the uninvolved nodes
@@ -47,6 +46,8 @@ use std::time::Duration;
 use crossbeam_channel::{Receiver, Sender, bounded};
 use serde::{Deserialize, Serialize};
 
+use crate::cluster::notes::Note;
+use crate::cluster::side_link::Link;
 use crate::cluster::{Cluster, ClusterView};
 use crate::config::Protocol;
 use crate::net::sys;
@@ -67,7 +68,7 @@ use watch::Watch;
 const FORMAT: u32 = 1;
 
 /// A message from the node that gives its connections away. The first message on a connection
-/// between two nodes is `Offer`, `Ask`, `StandAside` or `Abort`.
+/// between two nodes is `Offer`, `Ask`,  `StandAside`, `Abort` or `Note`.
 #[derive(Debug, Serialize, Deserialize)]
 enum FromLeaving {
     Offer(Offer),
@@ -85,6 +86,8 @@ enum FromLeaving {
     Sessions(MovedSessions),
     Complete(HandedRates),
     Done,
+    /// A note, which is no step of a move, but arrives on the same kind of link.
+    Note(Note),
 }
 
 /// The leaving node's description of the virtual IPs and connections that it proposes to move to
@@ -124,6 +127,16 @@ enum FromOther {
     Running,
     /// The request has failed for this reason. This reply can replace any other reply.
     Failed(String),
+}
+
+impl Link {
+    /// Receives the other node's reply. A `Failed` reply is returned as an error with its reason.
+    fn answer(&mut self, timeout: Duration) -> io::Result<FromOther> {
+        match self.receive(timeout)?.0 {
+            FromOther::Failed(reason) => Err(io::Error::other(reason)),
+            answer => Ok(answer),
+        }
+    }
 }
 
 /// Handles evacuations on this node: both moving its own connections away, and receiving those of
@@ -304,11 +317,11 @@ impl Shared {
         )])
     }
 
-    fn await_agreed_table(&self, timeout: Duration) -> bool {
+    fn await_steady_table(&self, timeout: Duration) -> bool {
         wait_until(timeout, || {
             self.cluster
                 .as_ref()
-                .is_some_and(ClusterView::has_agreed_table)
+                .is_some_and(ClusterView::has_steady_table)
         })
     }
 

@@ -9,8 +9,8 @@ use tcpffee_raft::transport::SideStreamHandler;
 
 use super::conntrack::Conntrack;
 use super::forecast::CANNOT_STAND_ASIDE;
-use super::link::{ANSWER_TIMEOUT, Link, explain, out_of_order};
 use super::{Evacuation, FORMAT, FromLeaving, FromOther, Offer, Shared, held_of};
+use crate::cluster::side_link::{ANSWER_TIMEOUT, Link, explain, out_of_order};
 use crate::config::Protocol;
 use crate::proxy::{Arrival, HandedRates, Proxy};
 use crate::util::clock::Clock;
@@ -83,6 +83,12 @@ impl Shared {
             FromLeaving::Ask { offer, is_thorough } => link.send(&FromOther::Condition(
                 self.condition(Some(&offer), is_thorough),
             )),
+            FromLeaving::Note(note) => self
+                .cluster
+                .as_ref()
+                .ok_or_else(out_of_order)?
+                .notes
+                .receive(link, note),
             FromLeaving::StandAside if self.is_witness => link.send(&FromOther::Aside),
             _ if self.is_witness => link.send(&failed("it is a witness")),
             _ if self.addresses.is_empty() => link.send(&failed("it has no movable_addresses")),
@@ -188,7 +194,7 @@ impl Evacuation {
             held_of(&offer.addresses) == offer.addresses
         });
         shared.check(offer).map_err(io::Error::other)?;
-        if !shared.await_agreed_table(BUSY_TIMEOUT) {
+        if !shared.await_steady_table(BUSY_TIMEOUT) {
             return Err(io::Error::other("no leader of the cluster answers it"));
         }
         shared.coming.locked().clone_from(&offer.addresses);

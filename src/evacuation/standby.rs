@@ -5,14 +5,16 @@ use std::fs::{File, Permissions};
 use std::io::{self, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::inotify;
 
+use crate::util::disk_watch::HANGS_AFTER;
+use crate::util::kept_file::{KeptFile, RealDisk};
 use crate::util::locks::Lock;
-use crate::util::state_file::{self, with_suffix};
+use crate::util::state_file::with_suffix;
 
 /// How long a node that restarts after an evacuation refuses the virtual IPs if it reaches no peer.
 /// After a boot, a switch port may forward nothing for up to 50 s (spanning tree).
@@ -30,9 +32,9 @@ pub struct Standby {
     /// The number of current reasons why this node must not have the virtual IPs. The file for
     /// keepalived contains 1 while this is above 0.
     holds: Mutex<usize>,
-    /// The path of an empty marker file that is created when this node has evacuated. It is removed
+    /// An empty marker file that is created when this node has evacuated. It is removed
     /// when the node has a virtual IP again, or when the wait for a peer after a restart ends.
-    has_left: PathBuf,
+    has_left: KeptFile,
     /// Set while this node refuses the virtual IPs because it has restarted after an evacuation and
     /// has not reached a peer yet. The value is the deadline of that wait. Without the wait,
     /// keepalived would take the addresses although an unreachable peer still uses them.
@@ -54,8 +56,9 @@ impl Standby {
         is_permanent: bool,
         may_have_booted: bool,
     ) -> Standby {
-        let has_left = with_suffix(table_path, ".evacuated");
-        let returns = is_used && may_have_booted && has_left.exists();
+        let mut has_left = KeptFile::new(with_suffix(table_path, ".evacuated"), Arc::new(RealDisk));
+        has_left.write_in_background();
+        let returns = is_used && may_have_booted && has_left.path().exists();
         let path = Some(pid_path.with_extension("standby")).filter(|path| path != pid_path);
         let standby = Standby {
             path: path.unwrap_or_else(|| with_suffix(pid_path, ".standby")),
@@ -69,7 +72,7 @@ impl Standby {
         }
         if let Some(text) = standby.warning() {
             log::info!("{text}");
-        } else if !is_used {
+        } else if !is_used && standby.has_left.path().exists() {
             standby.forget_leaving();
         }
         standby
@@ -162,16 +165,17 @@ impl Standby {
 /// reaches a peer.
 impl Standby {
     pub fn note_leaving(&self) {
-        if let Err(error) = state_file::replace(&self.has_left, &[]) {
+        self.has_left.write(Some(Vec::new()));
+        if let Err(error) = self.has_left.await_saved(HANGS_AFTER) {
             log::warn!(
                 "cannot write {}: {error}; after a reboot this node may take the address back",
-                self.has_left.display()
+                self.has_left.path().display()
             );
         }
     }
 
     pub fn forget_leaving(&self) {
-        let _ = std::fs::remove_file(&self.has_left); // usually the file does not exist
+        self.has_left.write(None);
     }
 
     pub fn follow_return(&self, is_connected_to_a_peer: impl FnOnce() -> bool) {

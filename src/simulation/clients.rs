@@ -328,7 +328,10 @@ impl World {
         let now = self.clock(number);
         let host = &mut self.hosts[number];
         match (host.connections.remove(&ticket.token), route) {
-            (Some(Connection::Waiting { attempt, .. }), Route::Group(answer)) => {
+            (Some(Connection::Waiting { attempt, until }), Route::Group(answer)) => {
+                self.history
+                    .waits
+                    .push((attempt.key, until - WAIT_MS..self.now));
                 self.connect(number, ticket.token, attempt, answer);
             }
             (Some(Connection::Waiting { .. }), _) => self.refused(number, ticket.token),

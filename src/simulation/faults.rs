@@ -28,6 +28,7 @@ impl World {
     /// Cuts the power of a node's machine for `lasts_ms`. The node keeps its Raft log and its other
     /// files.
     pub fn switch_off(&mut self, number: usize, lasts_ms: u64) {
+        let applied = self.stored_index(number);
         let (until, old) = (self.now + lasts_ms, &mut self.hosts[number]);
         self.history
             .note(self.now, format!("node {number} is off for {lasts_ms} ms"));
@@ -40,7 +41,7 @@ impl World {
         if !old.machine.disk.is_slow(self.now) {
             old.save_own_table();
         }
-        let (mut machine, applied) = (old.machine.clone(), old.applied);
+        let mut machine = old.machine.clone();
         machine.stored_index = applied;
         if self.follows_files && !machine.disk.is_full() && self.rng.percent(50) {
             machine.file = self.operator.file;

@@ -7,12 +7,13 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
 
 use super::odds::Odds;
 use crate::config::{NoQuorum, ProcessSettings, valid};
 use crate::groups::{Group, Status};
-use crate::util::state_file::Disk;
+use crate::util::kept_file::{Disk, DiskJob};
 
 /// A simulated backend server. A client must stay with its server, even if the server's group is
 /// renamed or renumbered.
@@ -139,13 +140,21 @@ impl File {
 
 /// A disk in memory. While the disk is marked as full, files can be read and removed, but not
 /// written.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub struct MemoryDisk {
     files: Mutex<HashMap<PathBuf, Vec<u8>>>,
     is_full: AtomicBool,
     /// The last period in which the disk was slow, and the ms that each sync took in that period.
     slow: Mutex<(Range<u64>, u64)>,
-    has_written: AtomicBool,
+    now: AtomicU64,
+    /// The background writes that wait for the slow disk, each with the time at which it began.
+    jobs: Mutex<Vec<(u64, DiskJob)>>,
+}
+
+impl std::fmt::Debug for MemoryDisk {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("MemoryDisk")
+    }
 }
 
 impl MemoryDisk {
@@ -154,19 +163,33 @@ impl MemoryDisk {
         *self.slow.lock().unwrap() = (period, sync_ms);
     }
 
-    /// Returns whether a sync that began at the time `began` has ended by the time `now`.
+    /// Returns whether a write at the time `began` is synced by the time `now`. The write first
+    /// waits for the running sync, and shares the next one with other writes.
     pub fn has_synced(&self, began: u64, now: u64) -> bool {
         let (period, sync_ms) = &*self.slow.lock().unwrap();
-        !period.contains(&began) || now >= period.end.min(began + sync_ms)
+        !period.contains(&began)
+            || now >= period.end.min(began.next_multiple_of(*sync_ms) + sync_ms)
     }
 
     pub fn is_slow(&self, now: u64) -> bool {
         !self.has_synced(now, now)
     }
 
-    /// Returns whether a file was written since the last call.
-    pub fn take_written(&self) -> bool {
-        self.has_written.swap(false, Ordering::Relaxed)
+    /// Finishes the background writes that are synced by the time `now`.
+    pub fn advance(&self, now: u64) {
+        self.now.store(now, Ordering::Relaxed);
+        let due = Vec::from_iter(
+            self.jobs
+                .lock()
+                .unwrap()
+                .extract_if(.., |it| self.has_synced(it.0, now)),
+        );
+        due.into_iter().for_each(|(_, job)| job());
+    }
+
+    /// Drops the unfinished background writes, as a crash does.
+    pub fn lose_writes(&self) {
+        self.jobs.lock().unwrap().clear();
     }
 
     pub fn is_full(&self) -> bool {
@@ -179,13 +202,23 @@ impl MemoryDisk {
 }
 
 impl Disk for MemoryDisk {
+    fn spawn(&self, job: DiskJob) -> io::Result<()> {
+        let now = self.now.load(Ordering::Relaxed);
+        self.jobs.lock().unwrap().push((now, job));
+        self.advance(now);
+        Ok(())
+    }
+
+    fn wait(&self, _: Duration, is_done: &dyn Fn() -> bool) -> bool {
+        is_done()
+    }
+
     fn read(&self, path: &Path, _: u64) -> io::Result<Vec<u8>> {
         let bytes = self.files.lock().unwrap().get(path).cloned();
         bytes.ok_or(io::ErrorKind::NotFound.into())
     }
 
     fn write(&self, path: &Path, bytes: Option<&[u8]>) -> io::Result<()> {
-        self.has_written.store(true, Ordering::Relaxed);
         let mut files = self.files.lock().unwrap();
         match bytes {
             Some(_) if self.is_full() => return Err(io::ErrorKind::StorageFull.into()),

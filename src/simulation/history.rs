@@ -58,6 +58,8 @@ pub struct History {
     /// could not be confirmed.
     pub halted_steps: u64,
     pub refused: u64,
+    /// Each connection that has waited for its group: the client's key, and the time of the wait.
+    pub waits: Vec<(u32, std::ops::Range<u64>)>,
     /// The number of connections that gave up because their stick kept changing.
     pub unsettled: u64,
     /// Whether only a client's simultaneous connections must use one server. Set for runs in which
@@ -129,6 +131,10 @@ impl History {
             let text = format!("bytes of key {key} flow to two groups at {at}: {flows:?}");
             self.failure.get_or_insert(Violation { key, at, text });
         }
+    }
+
+    pub fn all_visits(&self) -> &[Visit] {
+        &self.visits
     }
 
     pub fn visits(&self) -> usize {

@@ -1,6 +1,6 @@
 //! One machine of a simulated cluster, and the tcpffee process that runs on it.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -9,7 +9,6 @@ use std::time::Duration;
 use tcpffee_raft::ids::{Index, NodeId};
 use tcpffee_raft::lease::LeaseWriter;
 use tcpffee_raft::machine::StateMachine;
-use tcpffee_raft::message::LeaseGrant;
 
 use super::clients::Connection;
 use super::files::{File, MemoryDisk, Server};
@@ -97,11 +96,6 @@ pub struct Host {
     pub is_review_due: bool,
     /// Whether the supervisor is handing over to a new process, and so does no other work.
     pub is_handing_over: bool,
-    /// The time at which the supervisor last wrote a file. It does no other work until that is
-    /// synced.
-    wrote_at: u64,
-    /// The leases that begin once a slow disk has stored the log up to their index.
-    pub pending_leases: VecDeque<LeaseGrant>,
     absence: AbsenceFile,
     /// The index of the last Raft log entry that this node has applied.
     pub applied: u64,
@@ -127,6 +121,7 @@ impl Drop for Host {
     /// Breaks the reference cycle between the node and its pending proposals. Otherwise a run with
     /// thousands of seeds would exhaust the memory.
     fn drop(&mut self) {
+        self.machine.disk.lose_writes();
         if let Ok(mut proposals) = self.runtime.proposals.lock() {
             proposals.clear();
         }
@@ -208,8 +203,6 @@ impl Host {
             checks_due: now,
             is_review_due: false,
             is_handing_over: false,
-            wrote_at: 0,
-            pending_leases: VecDeque::new(),
             proxy,
             machine,
             boot,
@@ -360,10 +353,8 @@ impl Host {
     }
 
     fn run_supervisor(&mut self, now: u64) {
-        if self.machine.disk.take_written() {
-            self.wrote_at = now;
-        }
-        if self.is_handing_over || !self.machine.disk.has_synced(self.wrote_at, now) {
+        self.machine.disk.advance(now);
+        if self.is_handing_over {
             return;
         }
         if self.link.due().try_recv().is_ok() {

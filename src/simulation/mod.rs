@@ -27,6 +27,7 @@ mod outages; // random runs in which nodes serve without a leader
 mod pair; // scripted scenarios with two nodes
 mod planted; // the simulation detects each planted bug
 mod races; // a connect completes just as its node loses or regains the cluster
+mod slowness; // a slow disk or a flapping link costs no more than a dead machine
 mod storms; // random faults while a majority of the nodes keeps working
 mod unanswered; // UDP clients whose servers do not reply
 mod verdicts; // servers fail and return, while nodes have trouble of their own

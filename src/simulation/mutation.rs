@@ -60,13 +60,17 @@ pub enum Mutation {
     DisablesWithoutVotes,
     /// The node applies old health-check votes as soon as their Raft group works again.
     FollowsOutdatedVotes,
+    /// The node does not add up short stalls, and rejoins a slow cluster at its first quick answer.
+    ForgetsStalls,
+    /// The node makes known clients wait without a lease, even with `no_quorum = "assign"`.
+    DelaysKnownClients,
 }
 
 impl Mutation {
     /// The planted bugs that random simulation runs must detect. [`Mutation::ForgetsSenders`] is
     /// left out, because it breaks no promise that the history checks; a flood test in `unanswered`
     /// detects that bug.
-    pub const IN_RANDOM_WORLDS: [Mutation; 23] = [
+    pub const IN_RANDOM_WORLDS: [Mutation; 25] = [
         Mutation::HitsWithoutLease,
         Mutation::HitsProvisional,
         Mutation::HitsWhileMoving,
@@ -90,6 +94,8 @@ impl Mutation {
         Mutation::KeepsLastVotes,
         Mutation::DisablesWithoutVotes,
         Mutation::FollowsOutdatedVotes,
+        Mutation::ForgetsStalls,
+        Mutation::DelaysKnownClients,
     ];
 }
 

@@ -45,7 +45,7 @@ pub fn after_outages(seed: u64) -> World {
             _ => fill_disk,
         };
         outage(&mut world);
-        world.run(REJOIN_MS);
+        await_rejoin(&mut world);
         let host = world.some_host();
         world.move_address(host);
         world.run(1_000);
@@ -57,6 +57,16 @@ pub fn after_outages(seed: u64) -> World {
 
 fn others(world: &World, host: usize) -> Vec<usize> {
     (0..world.hosts.len()).filter(|&it| it != host).collect()
+}
+
+/// Runs until the nodes have rejoined. After repeated outages, they first watch the link.
+fn await_rejoin(world: &mut World) {
+    for _ in 0..120 {
+        if world.hosts.iter().any(|it| it.node.speed().is_unsteady) {
+            world.run(100);
+        }
+    }
+    world.run(REJOIN_MS);
 }
 
 fn reconnect(world: &mut World) {
@@ -135,7 +145,7 @@ fn divide(world: &mut World) {
     (world.odds.new_percent, world.keys, world.traffic) = (100, keys, None);
     world.run(2_000);
     reconnect(world);
-    world.run(REJOIN_MS);
+    await_rejoin(world);
     (world.odds, world.follows_files) = (odds, true);
 }
 

@@ -4,6 +4,7 @@ use tcpffee_test_support::scaled;
 
 use super::mutation::{self, Mutation};
 use super::outages::after_outages;
+use super::slowness::{Trouble, after_trouble};
 use super::storms::{CHANGES, CROWDED, PAUSES, SWITCHES, after_storm};
 use super::verdicts::{self, after_failures};
 use super::world::World;
@@ -30,6 +31,8 @@ fn world_for(fault: Mutation, seed: u64) -> World {
             after_failures(seed, false, &[verdicts::return_without_votes])
         }
         DisablesWithoutVotes => after_failures(seed, false, &[verdicts::fail_for_one_node]),
+        ForgetsStalls => after_trouble(seed, 2, Trouble::SlowDisk),
+        DelaysKnownClients => after_trouble(seed, 2, Trouble::FlappingLink),
         _ => after_storm(seed, STORMY),
     }
 }

@@ -19,6 +19,7 @@ use crate::health::votes::SharedVotes;
 use crate::health::{Checks, SharedChecks};
 use crate::proxy::generation::Generation;
 use crate::stick_table::Ticket;
+use crate::stick_table::replicated::node::LogProgress;
 use crate::stick_table::replicated::node::runtime::Runtime;
 use crate::stick_table::route::Route;
 use crate::supervisor::check_plan;
@@ -35,6 +36,7 @@ pub struct TestRuntime {
     pub proposals: Mutex<VecDeque<(Bytes, u16, u64, ReplyCallback)>>,
     pub completed: Mutex<VecDeque<(Ticket, Route)>>,
     pub unapplied: Mutex<Vec<Bytes>>,
+    pub progress: Mutex<LogProgress>,
     pub has_stored_table: AtomicBool,
     /// Whether a test makes the health-check votes look outdated, to delay a rejoin.
     pub are_verdicts_outdated: AtomicBool,
@@ -80,6 +82,10 @@ impl Runtime for Arc<TestRuntime> {
 
     fn unapplied_commands(&self) -> Vec<Bytes> {
         self.unapplied.lock().unwrap().clone()
+    }
+
+    fn log_progress(&self) -> LogProgress {
+        *self.progress.lock().unwrap()
     }
 
     fn has_started_cold(&self) -> bool {
@@ -131,6 +137,7 @@ impl TestProxy {
             proposals: Mutex::default(),
             completed: Mutex::default(),
             unapplied: Mutex::default(),
+            progress: Mutex::default(),
             has_stored_table: AtomicBool::new(false),
             are_verdicts_outdated: AtomicBool::new(false),
             is_woken: AtomicBool::new(true),

@@ -8,7 +8,7 @@ use tcpffee_raft::proposals::ProposalError;
 use super::odds::CALM;
 use super::outages::{ALONE_MS, FOREVER};
 use super::world::{EXPIRATION_MS, World, decoded};
-use crate::stick_table::replicated::node::{Node, Phase};
+use crate::stick_table::replicated::node::{LINK_TRIAL, Node, Phase};
 use crate::stick_table::replicated::ops::Op;
 use crate::stick_table::replicated::replica::HELD;
 use crate::stick_table::route::{Assignment, Route, StickTable};
@@ -19,6 +19,7 @@ use crate::util::clock::Millis;
 const CLIENT: u32 = 100;
 /// The index of the node that `CLIENT` connects to.
 const NODE: usize = 1;
+const RECONNECT_MS: u64 = LINK_TRIAL.as_millis() as u64 - 100;
 
 fn alone_of_three() -> World {
     let mut world = World::new(0, 3, 0, CALM);
@@ -26,6 +27,12 @@ fn alone_of_three() -> World {
     world.cut(NODE, FOREVER);
     world.run(ALONE_MS);
     world
+}
+
+/// Reconnects `NODE`, and runs until shortly before it has tested its link for long enough.
+fn reconnect(world: &mut World) {
+    world.cut(NODE, 0);
+    world.run(RECONNECT_MS);
 }
 
 /// Calls `question` with a route request of `CLIENT` on `NODE`. Returns the assigned group, or
@@ -93,8 +100,8 @@ fn a_client_whose_connect_fails_while_it_is_claimed_keeps_its_second_server() {
     let mut phases = Vec::new();
     for after_return_ms in (0..400).step_by(10) {
         let mut world = alone_of_three();
+        reconnect(&mut world);
         let first = ask(&world, Node::route).unwrap();
-        world.cut(NODE, 0);
         world.run(after_return_ms);
         let Some(second) = ask(&world, |node, it| {
             node.connect_failed(it, first, &[first.group])
@@ -112,8 +119,8 @@ fn a_client_whose_connect_fails_while_it_is_claimed_keeps_its_second_server() {
 #[test]
 fn a_failed_connect_moves_no_client_that_another_node_has_served_since_the_claim() {
     let mut world = alone_of_three();
+    reconnect(&mut world);
     let first = ask(&world, Node::route).unwrap();
-    world.cut(NODE, 0);
     run_until_claim(&mut world);
     ask(&world, |node, it| {
         node.connect_failed(it, first, &[first.group])
@@ -136,9 +143,9 @@ fn a_connect_that_succeeds_during_the_claim_of_an_expiring_stick_renews_it() {
     for after_return_ms in (0..400).step_by(10) {
         let mut world = alone_of_three();
         world.visit(NODE, CLIENT).unwrap();
-        world.run(EXPIRATION_MS - after_return_ms - 5);
+        world.run(EXPIRATION_MS - RECONNECT_MS - after_return_ms - 5);
+        reconnect(&mut world);
         let answer = ask(&world, Node::route).unwrap();
-        world.cut(NODE, 0);
         world.run(after_return_ms);
         if let Some(phase) = establish(&world, answer) {
             phases.push(phase);

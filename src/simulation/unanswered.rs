@@ -110,11 +110,12 @@ fn senders_that_came_without_a_leader_stay_unanswered() {
     let mut world = started(0);
     world.lose_leader();
     world.run(5_000);
-    world.send(0, SENDER, 0, false);
-    world.send(0, CLIENT, 0, true);
-    world.run(300);
     world.regain_leader();
     world.run(1_500);
+    assert!(world.hosts[0].node.has_lost_quorum());
+    world.send(0, SENDER, 0, false);
+    world.send(0, CLIENT, 0, true);
+    world.run(1_800);
     for (client, expected) in [(SENDER, true), (CLIENT, false)] {
         assert_eq!(entry(&world, client).unwrap().made_by, None);
         assert_eq!(is_unanswered(&world, client), expected);

@@ -34,6 +34,12 @@ pub struct VoteGroup {
     committed: usize,
 }
 
+impl VoteGroup {
+    pub fn has_uncommitted(&self) -> bool {
+        self.leader.is_some() && self.committed < self.log.len()
+    }
+}
+
 /// One process's part in the health-check votes.
 pub struct VoteMember {
     shared: SharedVotes,
@@ -191,10 +197,7 @@ impl World {
         );
         let host = &mut self.hosts[number];
         let member = &mut host.votes;
-        for (at, command) in &group.log[member.applied..group.committed] {
-            if !host.machine.disk.has_synced(*at, self.now) {
-                return;
-            }
+        for (_, command) in &group.log[member.applied..group.committed] {
             member.applied += 1;
             let event = match command {
                 Some(body) => Event::Command {

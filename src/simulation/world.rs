@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use tcpffee_raft::ids::{Index, LogTime, NodeId, NodeTime};
+use tcpffee_raft::ids::{Index, LogTime, NodeId, NodeTime, Term};
 use tcpffee_raft::machine::{Applied, Event};
 use tcpffee_raft::membership::{self, Member, Membership, Role};
 use tcpffee_raft::message::LeaseGrant;
@@ -388,21 +388,12 @@ impl World {
             // Backdate the lease's timestamp by a round trip between the node and the leader.
             let stamp = self.now - self.rng.below(40);
             host.machine.lease_until = host.machine.lease_until.max(self.now + LEASE_LIMIT_MS);
-            host.pending_leases.push_back(LeaseGrant {
-                stamp: NodeTime(stamp),
-                time: LogTime(self.log_time),
-                commit: Index(self.committed),
-            });
-            while let Some(&grant) = host
-                .pending_leases
-                .front()
-                .filter(|it| it.commit.0 <= host.applied)
-            {
-                host.lease.granted(grant);
-                host.pending_leases.pop_front();
-            }
-            if !host.machine.disk.is_slow(self.now) {
-                host.pending_leases.clear();
+            if self.committed <= host.applied {
+                host.lease.granted(LeaseGrant {
+                    stamp: NodeTime(stamp),
+                    time: LogTime(self.log_time),
+                    commit: Index(self.committed),
+                });
             }
         }
     }
@@ -426,6 +417,15 @@ impl World {
             || synced.filter(|&it| self.is_connected(it)).count() > self.hosts.len() / 2
     }
 
+    /// Returns the last index that a node has both applied and stored. A crash loses the rest.
+    pub(super) fn stored_index(&self, number: usize) -> u64 {
+        let host = &self.hosts[number];
+        let applied = &self.log[..host.applied as usize];
+        applied.partition_point(|it| {
+            host.is_handing_over || host.machine.disk.has_synced(it.at, self.now)
+        }) as u64
+    }
+
     fn apply(&mut self) {
         for number in 0..self.hosts.len() {
             let is_slow = self.now < self.hosts[number].slow_until;
@@ -442,7 +442,7 @@ impl World {
             if self.is_connected(number) && !is_slow && !is_late && !is_stuck {
                 self.apply_log(number, self.committed);
             }
-            if is_stuck {
+            if is_stuck || (self.is_connected(number) && self.committed < self.log.len() as u64) {
                 let host = &self.hosts[number];
                 let unapplied = self.log[host.applied as usize..].iter();
                 let commands = unapplied.filter_map(|entry| match &entry.content {
@@ -450,6 +450,8 @@ impl World {
                     _ => None,
                 });
                 *host.runtime.unapplied.lock().unwrap() = commands.collect();
+            } else if self.is_connected(number) {
+                self.hosts[number].runtime.unapplied.lock().unwrap().clear();
             }
         }
     }
@@ -458,7 +460,6 @@ impl World {
         let host = &mut self.hosts[number];
         while let Some(entry) = self.log.get(host.applied as usize)
             && host.applied < upto
-            && host.machine.disk.has_synced(entry.at, self.now)
         {
             let index = host.applied + 1;
             let event = match &entry.content {
@@ -551,6 +552,14 @@ impl World {
             host.runtime
                 .has_stored_table
                 .store(has_stored_table, Ordering::Relaxed);
+            let mut progress = host.runtime.progress.lock().unwrap();
+            let waits = reaches_leader
+                && (self.committed < self.log.len() as u64 || self.votes.has_uncommitted());
+            progress.uncommitted = waits.then_some(Index(self.committed + 1));
+            if reaches_leader {
+                progress.term = Term(self.leads_since);
+            }
+            drop(progress);
             let (checks, resigns) = (Arc::clone(&host.proxy.checks), Cell::new(false));
             let leadership = Leadership {
                 silent_ms: &|node| Some(now - heard_at[node.0 as usize - 1]),

@@ -3,7 +3,7 @@
 use super::Key;
 use crate::groups::StickId;
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub(crate) struct ImportedStick {
     pub key: Key,
     pub group: StickId,

@@ -50,11 +50,11 @@ impl Supervisor {
     }
 
     /// Reacts to virtual IPs that have arrived or left, and evacuates if another node reaches more
-    /// servers than this node.
+    /// servers than this node, or belongs to a majority that works without this node.
     pub(super) fn follow_addresses(&mut self) {
         self.evacuation.follow_addresses(&self.proxy);
         if let Some(host) = self.evacuation.better_node() {
-            log::info!("evacuating to {host}, which reaches more servers");
+            log::info!("evacuating to {host}, which reaches more servers or nodes");
             // Ignore the result, because `leave` has already logged it.
             let _ = self.leave(Some(&host), false, &Reply::to_nobody(), || false);
             self.evacuation.mark_better_node_tried();

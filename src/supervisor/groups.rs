@@ -1,11 +1,12 @@
 //! Applies every change to the running groups: reloads, `discover` results, drain and disable
-//! orders, and new group ids from the cluster. Each change is also saved to disk and passed to the
-//! cluster.
+//! orders, and new group ids from the cluster. Each change is also passed to the cluster, and
+//! saved to disk in the background.
 //!
 //! The proxy and the health checks are reached through the [`Process`] trait, so simulated clusters
 //! run the same code.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -25,6 +26,7 @@ use crate::stick_table::replicated::node::Sending;
 use crate::stick_table::replicated::ops::Discovered;
 use crate::stick_table::route::StickTable;
 use crate::util::clock::Millis;
+use crate::util::disk_watch::HANGS_AFTER;
 
 /// The reason why the process replaces its current settings and groups (its `Generation`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -97,6 +99,7 @@ impl GroupManager {
             log::warn!("{warning}");
         }
         manager.save_addresses();
+        manager.saved.write_in_background();
         if let Some((link, mut orders)) = link.as_ref().zip(orders) {
             if manager.saved.has_cluster_ids() {
                 link.confirm_ids();
@@ -121,6 +124,26 @@ impl GroupManager {
         &self.saved
     }
 
+    /// Waits briefly until all changes of the groups are on disk.
+    ///
+    /// # Errors
+    /// The write has failed, or the disk is slow or hangs.
+    pub fn await_saved(&self) -> io::Result<()> {
+        self.saved.file().await_saved(HANGS_AFTER)
+    }
+
+    /// Waits like [`GroupManager::await_saved`], but ignores a failure if the Raft log has all
+    /// orders.
+    fn await_orders_saved(&self) -> io::Result<()> {
+        let is_logged = |link: &Arc<GroupLink>| link.can_log_orders() && link.orders().are_sent();
+        let saved = self.await_saved();
+        if self.cluster.as_ref().is_some_and(is_logged) {
+            Ok(())
+        } else {
+            saved
+        }
+    }
+
     /// Returns whether [`GroupManager::discover`] and [`GroupManager::save_addresses`] must be
     /// called periodically.
     pub fn needs_polling(&self, config: &ProcessSettings) -> bool {
@@ -130,7 +153,7 @@ impl GroupManager {
         is_discovering(config)
             || cluster.is_some_and(|it| it.has_discovered())
             || self.saved.has_several_addresses()
-            || self.saved.is_unsaved()
+            || self.saved.file().is_unsaved()
     }
 
     /// Publishes the current warnings about `discover` and about host names (`of_names`) on the
@@ -153,7 +176,7 @@ impl GroupManager {
     /// of the groups.
     pub fn save_addresses(&mut self) {
         self.saved.save_addresses(&self.registry);
-        self.saved.retry();
+        self.saved.file().retry();
     }
 
     /// Applies a reloaded configuration; `new` is `None` if the file is unchanged. Drain and
@@ -284,10 +307,15 @@ impl GroupManager {
         let group = match generation.groups.find(wanted) {
             Ok(group) => group,
             Err(error) if status == Status::Up => {
-                let ended = self.end_order_of_removed(&generation, wanted, orders.as_deref_mut());
+                let has_ended =
+                    self.end_order_of_removed(&generation, wanted, orders.as_deref_mut());
                 drop(orders);
                 wait_for_cluster();
-                return ended.unwrap_or(Err(error));
+                return if has_ended {
+                    orders::report_removed(wanted, self.await_orders_saved())
+                } else {
+                    Err(error)
+                };
             }
             Err(error) => return Err(error),
         };
@@ -304,7 +332,7 @@ impl GroupManager {
         );
         drop(orders);
         wait_for_cluster();
-        Ok(given.report(&generation, group))
+        Ok(given.report(&generation, group, || self.await_orders_saved()))
     }
 
     /// Keeps a group at `status` until `tcpffee enable`, because a check with `rise = "manual"` has
@@ -318,12 +346,7 @@ impl GroupManager {
         if status == Status::Up || group.counters.lasting_order.get() >= Some(status) {
             return;
         }
-        if let Err(error) = self.saved.set_lasting_order(id, Some(status), true) {
-            log::error!(
-                "cannot save that {} stays out: {error}; it is tried again",
-                group.title()
-            );
-        }
+        self.saved.set_lasting_order(id, Some(status), true);
         batch(|| {
             group.counters.set_lasting_order(Some(status), true);
             group
@@ -351,15 +374,15 @@ impl GroupManager {
         self.save_orders_of(generation, Some(orders));
     }
 
-    /// Carries out `enable` for a group that is not in this node's configuration. Returns `None` if
-    /// no drain or disable order is stored for a group named `wanted`.
+    /// Carries out `enable` for a group that is not in this node's configuration. Returns `false`
+    /// if no drain or disable order is stored for a group named `wanted`.
     fn end_order_of_removed(
         &mut self,
         generation: &Generation,
         wanted: &str,
         orders: Option<&mut Orders>,
-    ) -> Option<Result<Report, String>> {
-        let saved = if let Some((link, orders)) = self.cluster.clone().zip(orders) {
+    ) -> bool {
+        if let Some((link, orders)) = self.cluster.clone().zip(orders) {
             let saved = self.saved.removed_identities(wanted);
             let mut has_ended = !saved.is_empty();
             for &group in &saved {
@@ -371,11 +394,10 @@ impl GroupManager {
                 has_ended |= orders.end_removed(group, &link.log());
             }
             self.save_orders_of(generation, Some(orders));
-            has_ended.then_some(Ok(()))
+            has_ended
         } else {
-            self.saved.end_order_of_removed(wanted)
-        };
-        Some(orders::report_removed(wanted, saved?))
+            self.saved.end_order_of_removed(wanted).is_some()
+        }
     }
 
     /// Returns the configuration, including discovered groups, and the group changes that a reload

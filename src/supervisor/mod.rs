@@ -221,8 +221,6 @@ impl Supervisor {
         // A failed check with `rise = "manual"` takes its group out until an `enable`. Apply any
         // such pending failure first, so that it cannot undo an `enable` given now.
         self.follow_verdicts();
-        // Renew the command's exemption from the watchdog, which `follow_verdicts` has ended.
-        let _busy = self.watched.busy(ORDER_TIMEOUT);
         let process = RunningProcess {
             proxy: &mut self.proxy,
             health: &self.health,

@@ -8,6 +8,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::time::Duration;
 
 use log::Level;
 
@@ -18,6 +19,10 @@ use crate::groups::state::batch;
 use crate::groups::{Group, Groups, HOLD_REASON, Status, override_reason};
 use crate::proxy::Proxy;
 use crate::proxy::generation::Generation;
+
+/// The time within which a full or read-only disk refuses a write. An order with `--keep` waits
+/// this long at most, so that it can be refused before it has any effect.
+const REFUSED_WITHIN: Duration = Duration::from_millis(100);
 
 /// Returns the name of the `tcpffee` command that sets a group to `status`.
 fn command(status: Status) -> &'static str {
@@ -44,22 +49,36 @@ pub struct Given {
     lasting: Option<Status>,
     status_before: Status,
     is_new: bool,
-    lines: Vec<String>,
+    /// Whether the order has `--keep`, or has ended such an order.
+    must_be_saved: bool,
 }
 
 impl Given {
     /// Builds the reply to the operator's `drain`, `disable` or `enable`. Call this after the
     /// cluster has applied the command, so that the reply shows the resulting status.
-    pub fn report(mut self, generation: &Generation, group: &Group) -> Report {
+    pub fn report(
+        self,
+        generation: &Generation,
+        group: &Group,
+        await_saved: impl FnOnce() -> io::Result<()>,
+    ) -> Report {
         let has_changed = self.is_new || group.status() != self.status_before;
         let text = describe_change(group, self.status_before, has_changed);
-        self.lines.extend(warnings(generation, group, self.status));
-        self.lines.extend(duration(group, self.lasting));
-        Report {
-            text,
-            lines: self.lines,
+        let mut lines = warnings(generation, group, self.status);
+        lines.extend(duration(group, self.lasting));
+        if self.must_be_saved
+            && let Err(error) = await_saved()
+        {
+            lines.push(unsaved_warning(&error));
         }
+        Report { text, lines }
     }
+}
+
+fn unsaved_warning(error: &io::Error) -> String {
+    format!(
+        "warning: the order applies, but is not saved yet: {error}; a restart now would undo it"
+    )
 }
 
 /// Sets a group's status on this node. The status lasts until the next reload or restart, or with
@@ -69,7 +88,7 @@ impl Given {
 /// the local copy is ignored.
 ///
 /// # Errors
-/// `keep` is set, but the status cannot be saved.
+/// `keep` is set, but the disk refuses at once to save the status.
 pub fn give(
     process: &dyn Process,
     saved_groups: &mut SavedGroups,
@@ -77,7 +96,6 @@ pub fn give(
     (status, keep): (Status, bool),
     is_logged: bool,
 ) -> Result<Given, String> {
-    let mut lines = Vec::new();
     let lasting_before = saved_groups.order(group.id);
     let lasting = match status {
         Status::Up => None,
@@ -86,19 +104,18 @@ pub fn give(
     };
     let was_hold = group.counters.has_hold();
     let is_hold = was_hold && !keep && lasting.is_some();
-    if (lasting, is_hold) != (lasting_before, was_hold)
-        && let Err(error) = saved_groups.set_lasting_order(group.id, lasting, is_hold)
-        && !is_logged
-    {
-        if keep {
-            let _ = saved_groups.set_lasting_order(group.id, lasting_before, was_hold);
+    if (lasting, is_hold) != (lasting_before, was_hold) {
+        saved_groups.set_lasting_order(group.id, lasting, is_hold);
+        if keep
+            && !is_logged
+            && let Err(error) = saved_groups.file().await_saved(REFUSED_WITHIN)
+            && error.kind() != io::ErrorKind::WouldBlock
+        {
+            saved_groups.set_lasting_order(group.id, lasting_before, was_hold);
             return Err(format!(
-                "the order cannot be saved, and nothing has changed: {error}"
+                "the order cannot be saved, and nothing has changed: {error}; it works without --keep"
             ));
         }
-        lines.push(format!(
-            "warning: the order of `--keep` has ended, but a restart will bring it back: {error}"
-        ));
     }
     // Store an override for `enable` only if the configuration drains or disables the group.
     // Otherwise just clear the override.
@@ -121,17 +138,23 @@ pub fn give(
         lasting,
         status_before,
         is_new: is_new || lasting != lasting_before,
-        lines,
+        must_be_saved: keep || lasting != lasting_before,
     })
 }
 
 /// Builds the reply to `enable` for a group that is no longer configured. `saved` is the result of
 /// removing the group's drain or disable order from the disk.
 pub fn report_removed(wanted: &str, saved: io::Result<()>) -> Result<Report, String> {
-    saved.map_err(|error| format!("the order for group {wanted} cannot be ended: {error}"))?;
+    if let Err(error) = &saved
+        && error.kind() != io::ErrorKind::WouldBlock
+    {
+        return Err(format!(
+            "the order for group {wanted} cannot be ended: {error}"
+        ));
+    }
     Ok(Report {
         text: format!("group {wanted} is not configured; the order that was kept for it has ended"),
-        lines: Vec::new(),
+        lines: Vec::from_iter(saved.err().as_ref().map(unsaved_warning)),
     })
 }
 

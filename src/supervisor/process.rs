@@ -3,7 +3,6 @@
 
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
 use log::Level;
 
@@ -104,18 +103,14 @@ impl Supervisor {
     /// Saves the drain and disable orders that came from the cluster. If the groups' ids differ
     /// from the cluster's, also gives the groups the cluster's ids.
     pub(super) fn follow_cluster(&mut self) {
-        // Exempt this work from the watchdog. A hanging disk must not get the process killed, with
-        // all its connections.
-        let _busy = self.watched.busy(Duration::MAX);
+        let _busy = self.watched.busy(ORDER_TIMEOUT);
         let (groups, mut process) = self.groups_and_process();
         groups.follow_cluster(&mut process);
         self.mode.wake_cluster();
     }
 
     pub(super) fn follow_verdicts(&mut self) {
-        // Exempt this work from the watchdog. A hanging disk must not get the process killed, with
-        // all its connections.
-        let _busy = self.watched.busy(Duration::MAX);
+        let _busy = self.watched.busy(ORDER_TIMEOUT);
         let process = RunningProcess {
             proxy: &mut self.proxy,
             health: &self.health,
@@ -128,15 +123,13 @@ impl Supervisor {
     /// Applies new `discover` results, publishes DNS warnings, and saves the server addresses in
     /// use.
     pub(super) fn poll_groups(&mut self) {
-        let (before, busy) = (self.proxy.in_force(), self.watched.busy(ORDER_TIMEOUT));
+        let (before, _busy) = (self.proxy.in_force(), self.watched.busy(ORDER_TIMEOUT));
         let (groups, mut process) = self.groups_and_process();
         if groups.discover(&mut process) {
             self.report_discovered(&before.groups);
         }
         self.groups
             .publish_warnings(&before.config, self.names.warnings());
-        drop(busy);
-        let _busy = self.watched.busy(Duration::MAX);
         self.groups.save_addresses();
     }
 

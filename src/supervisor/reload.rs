@@ -89,6 +89,8 @@ impl Supervisor {
     /// Reads and validates the configuration file, or `draft` instead if it is given. The error has
     /// one line for each problem.
     pub(super) fn read_config(&self, draft: Option<&Draft>) -> Result<Checked, Vec<String>> {
+        // Exempt the read from the watchdog. A hanging disk must not get the process killed.
+        let _busy = self.watched.busy(std::time::Duration::MAX);
         let read = match (&self.config_path, draft) {
             (None, _) => {
                 return Err(vec![
@@ -158,6 +160,11 @@ impl Supervisor {
         let new = &self.proxy.in_force().config;
         self.mode.apply_config(new);
         self.names.retain(&host_names(new));
+        if let Err(error) = self.groups.await_saved() {
+            renumbering
+                .warnings
+                .push(format!("the groups are not saved yet: {error}"));
+        }
         Ok(Reloaded {
             changes,
             renumbering,

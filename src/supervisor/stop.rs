@@ -13,6 +13,7 @@ use crate::control::order::{Order, PendingOrder};
 use crate::control::{self, EXIT_CONNECTIONS_CUT, Reply};
 use crate::proxy::End;
 use crate::util::counted;
+use crate::util::disk_watch;
 use crate::util::event_log::EventKind;
 
 /// How often a stopping process checks whether all connections have ended.
@@ -34,6 +35,9 @@ impl Supervisor {
         // A further command or signal ends the wait for a node that can take the connections.
         self.evacuate_before_stop(&reply, || orders.is_empty());
         self.proxy.stop_accepting();
+        if let Some(cluster) = self.mode.cluster() {
+            cluster.share_sticks(&self.proxy.in_force().config);
+        }
         let open = counted(self.proxy.connections() as u64, "open connection");
         let text = format!(
             "stopping: up to {} s for {open}; a second signal ends at once",
@@ -62,6 +66,9 @@ impl Supervisor {
         let cut = cut + unreachable.load(Ordering::Acquire);
         self.evacuation.stay_on_standby();
         self.log_totals();
+        if let Some(trouble) = disk_watch::trouble() {
+            log::warn!("stopping: waiting for the disk, which {trouble}");
+        }
         progress.step("stopping: saving the states of health checks");
         let states_saved = self.health.stop();
         self.proxy.quit();
@@ -71,6 +78,9 @@ impl Supervisor {
         });
         self.groups.save_addresses();
         let table_saved = self.mode.stop();
+        if let Err(error) = self.groups.saved().file().await_saved(STEP_TIMEOUT) {
+            log::error!("the groups are not saved: {error}");
+        }
         drop(self.path_lock);
         drop(self.statistics_listener);
         drop(self.statistics_server);

@@ -3,8 +3,10 @@
 pub(crate) mod bell; // a wake-up signal for an idle background thread
 pub mod bytes; // decodes and encodes binary file and wire formats
 pub mod clock; // the process's monotonic clock
+pub(crate) mod disk_watch; // notices a slow or hanging disk
 pub mod event_log; // keeps the most recent events for the API and the dashboard
 pub mod histogram; // counts durations in buckets with fixed bounds
+pub(crate) mod kept_file; // a small state file that is written in the background, and retried
 pub(crate) mod layout; // declares a binary layout once, for encoding and decoding
 pub mod liveness; // tracks how long each node has been silent towards the Raft leader
 pub(crate) mod locks; // locks mutexes without regard to poisoning

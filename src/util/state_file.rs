@@ -9,16 +9,15 @@
 //! | `<path>.set-aside-<unix seconds>` | a state that is unreadable or no longer used, kept for people to look at |
 
 use std::ffi::OsString;
-use std::fmt::Debug;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::OpenOptionsExt;
-use std::panic::RefUnwindSafe;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use rustix::fs::{FlockOperation, flock};
+
+use super::disk_watch;
 
 /// How many file names `set_aside` tries before it gives up.
 const MAX_SET_ASIDE_NAMES: u32 = 1000;
@@ -78,24 +77,26 @@ pub fn make_directory(path: &Path) -> io::Result<()> {
 
 /// Syncs the folder that contains `path`, so that renames and deletions in it survive a crash.
 pub fn sync_directory(path: &Path) -> io::Result<()> {
-    File::open(directory(path))?.sync_all()
+    disk_watch::sync(|| File::open(directory(path))?.sync_all())
 }
 
 /// Creates or truncates `<path>.new`, to which a new version of the state can be written.
 pub fn create_new(path: &Path) -> io::Result<File> {
-    OpenOptions::new()
-        .write(true)
-        .create(true)
-        .truncate(true)
-        .mode(0o600)
-        .open(new_path(path))
+    disk_watch::write(|| {
+        OpenOptions::new()
+            .write(true)
+            .create(true)
+            .truncate(true)
+            .mode(0o600)
+            .open(new_path(path))
+    })
 }
 
 /// Syncs `new`, the file from [`create_new`], and renames it to `path`. After a crash at any
 /// moment, `path` has either the complete old state or the complete new state.
 pub fn replace_by_new(path: &Path, new: &File) -> io::Result<()> {
-    new.sync_all()?;
-    fs::rename(new_path(path), path)?;
+    disk_watch::sync(|| new.sync_all())?;
+    disk_watch::write(|| fs::rename(new_path(path), path))?;
     sync_directory(path)
 }
 
@@ -105,90 +106,6 @@ pub fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let mut new = create_new(path)?;
     new.write_all(bytes)?;
     replace_by_new(path, &new)
-}
-
-/// The storage for small state files. The simulation implements it in memory.
-pub(crate) trait Disk: Debug + Send + Sync + RefUnwindSafe {
-    /// Reads at most the first `most` bytes of a file.
-    fn read(&self, path: &Path, most: u64) -> io::Result<Vec<u8>>;
-    /// Replaces the file's content with `bytes`, or removes the file if `bytes` is `None`.
-    fn write(&self, path: &Path, bytes: Option<&[u8]>) -> io::Result<()>;
-}
-
-#[derive(Debug)]
-pub(crate) struct RealDisk;
-
-impl Disk for RealDisk {
-    fn read(&self, path: &Path, most: u64) -> io::Result<Vec<u8>> {
-        let mut bytes = Vec::new();
-        File::open(path)?.take(most).read_to_end(&mut bytes)?;
-        Ok(bytes)
-    }
-
-    fn write(&self, path: &Path, bytes: Option<&[u8]>) -> io::Result<()> {
-        match bytes {
-            Some(bytes) => replace(path, bytes),
-            None if path.try_exists()? => fs::remove_file(path),
-            None => Ok(()),
-        }
-    }
-}
-
-/// A small state file that keeps the content of a failed write, such as on a full disk, so that the
-/// write can be retried.
-#[derive(Debug)]
-pub(crate) struct KeptFile {
-    path: PathBuf,
-    disk: Arc<dyn Disk>,
-    is_unsaved: bool,
-    /// The content to write at the next retry, while `is_unsaved` is set. `None` then means that
-    /// the file is to be removed.
-    wanted: Option<Vec<u8>>,
-}
-
-impl KeptFile {
-    pub fn new(path: PathBuf, disk: Arc<dyn Disk>) -> KeptFile {
-        KeptFile {
-            path,
-            disk,
-            is_unsaved: false,
-            wanted: None,
-        }
-    }
-
-    pub fn path(&self) -> &Path {
-        &self.path
-    }
-
-    pub fn read(&self, most: u64) -> io::Result<Vec<u8>> {
-        self.disk.read(&self.path, most)
-    }
-
-    /// Replaces the file's content with `bytes`, or removes the file if `bytes` is `None`. After a
-    /// failure, [`KeptFile::retry`] repeats the write.
-    pub fn write(&mut self, bytes: Option<Vec<u8>>) -> io::Result<()> {
-        let result = self.disk.write(&self.path, bytes.as_deref());
-        if self.is_unsaved && result.is_ok() {
-            log::info!("{} is up to date again", self.path.display());
-        }
-        self.is_unsaved = result.is_err();
-        self.wanted = bytes.filter(|_| self.is_unsaved);
-        result
-    }
-
-    /// Returns whether the last write failed, so that the file on disk is outdated.
-    pub fn is_unsaved(&self) -> bool {
-        self.is_unsaved
-    }
-
-    /// Repeats the last write if that write failed.
-    pub fn retry(&mut self) {
-        if self.is_unsaved && !mutated!(ForgetsFailedWrites) {
-            let wanted = self.wanted.take();
-            // Ignore another failure, because the first failure has already been logged.
-            let _ = self.write(wanted);
-        }
-    }
 }
 
 /// An exclusive lock on a state file. The lock is released when this value is dropped or the

@@ -44,6 +44,8 @@ pub struct Probe {
 #[derive(Debug)]
 pub struct Busy {
     state: Arc<LoopState>,
+    /// What an enclosing guard had left of its time limit. It applies again after this guard.
+    outer: Duration,
 }
 
 struct LoopState {
@@ -53,8 +55,7 @@ struct LoopState {
     /// Whether the watchdog has requested a sign of life that the loop has not given yet.
     is_probed: AtomicBool,
     has_ended: AtomicBool,
-    /// The time, as [`Millis`], until which the watchdog does not consider the loop stuck. Zero if
-    /// the loop has no such exemption.
+    /// The time, as [`Millis`], until which the watchdog does not consider the loop stuck.
     busy_until_ms: AtomicU64,
 }
 
@@ -129,8 +130,9 @@ impl WatchedLoop {
     /// Dropping the returned guard ends the exemption, and counts as a sign of life.
     pub fn busy(&self, limit: Duration) -> Busy {
         let Millis(until) = self.state.clock.now() + limit;
-        self.state.busy_until_ms.store(until, Ordering::Relaxed);
+        let before = self.state.busy_until_ms.swap(until, Ordering::Relaxed);
         Busy {
+            outer: Millis(before).since(self.state.clock.now()),
             state: Arc::clone(&self.state),
         }
     }
@@ -154,7 +156,8 @@ impl Drop for Busy {
         // Give the sign of life before ending the exemption, or the watchdog could see the loop as
         // stuck in between.
         self.state.answer();
-        self.state.busy_until_ms.store(0, Ordering::Release);
+        let Millis(until) = self.state.clock.now() + self.outer;
+        self.state.busy_until_ms.store(until, Ordering::Release);
     }
 }
 

@@ -32,7 +32,12 @@ pub fn cluster(guide: &str, first_line: &str, programs: &[&str]) -> TestCluster 
 pub fn strict_trio(mut cluster: TestCluster) -> TestCluster {
     let third = "[[peers]]\nhost = \"10.77.0.3\"\nmac_address = \"02:77:00:00:00:03\"\n";
     let add = |settings: Settings| Settings::of_file(&(settings.text() + third));
-    cluster.config = cluster.config.clone().with(add).set("no_quorum", "refuse");
+    cluster.config = cluster
+        .config
+        .clone()
+        .with(add)
+        .set("no_quorum", "refuse")
+        .set("no_quorum_after", 3);
     cluster
 }
 

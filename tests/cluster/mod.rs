@@ -39,6 +39,7 @@ mod ready;
 mod reloads;
 mod same_servers;
 mod secrets;
+mod slow_parts;
 mod slow_start;
 mod udp;
 mod udp_failover;

@@ -25,6 +25,17 @@ fn start(nodes: &[usize], no_quorum: &str) -> TestCluster {
     });
     let cluster = TestCluster::started_with(config, nodes.len());
     wait_ready(&cluster, nodes);
+    // Until then, one node's checks alone could take a group out.
+    eventually("the votes of all nodes count", || {
+        let page = api::get(cluster.node(1).host(), 1, "/api/v1/healthchecks");
+        page.is_some_and(|(_, it)| {
+            it[0]["votes"]
+                .to_string()
+                .matches(r#""counts":true"#)
+                .count()
+                == nodes.len()
+        })
+    });
     cluster
 }
 
@@ -183,8 +194,8 @@ fn a_rejected_node_is_not_ready() {
 
 #[test]
 #[ignore = "takes long, needs root"]
-fn nodes_stay_ready_while_all_disks_hang_but_not_one_whose_disk_hangs_alone() {
-    let cluster = start(&ALL, "refuse");
+fn nodes_stay_ready_while_all_disks_hang_and_serve_once_two_disks_work() {
+    let mut cluster = start(&ALL, "refuse");
     let hang = |node| -> Vec<StoppedThread> {
         let threads = process::threads(cluster.node(node).process().pid()).into_iter();
         let writers = threads.filter(|(_, name)| name.starts_with("raft log"));
@@ -197,7 +208,10 @@ fn nodes_stay_ready_while_all_disks_hang_but_not_one_whose_disk_hangs_alone() {
     assert_stay_ready(&cluster, &ALL, Duration::from_secs(10));
     assert!(ALL.iter().all(|&node| !cluster.node(node).is_healthy()));
     drop((first, second));
-    wait_ready(&cluster, &[1, 2]);
+    eventually("the third node serves", || {
+        cluster.ask(1, &[3], A_WHILE)[0].is_served()
+    });
+    wait_ready(&cluster, &ALL);
 }
 
 #[test]

@@ -10,7 +10,8 @@ use super::far::FarClient;
 use super::load::{Load, send_and_end};
 use super::{BOTH_ENDS, ECHO, SERVER_6, Scene, VIRTUAL, expect};
 use crate::support::client::{self, StreamEnd};
-use crate::support::cluster::network;
+use crate::support::cluster::{api, network};
+use crate::support::slow_disk::{HANGS, SlowDisk};
 use crate::support::wait::eventually_some;
 use crate::support::{eventually, scaled};
 
@@ -194,4 +195,29 @@ fn connections_that_cannot_move_are_named_and_those_in_the_backlog_move() {
         let listed = scene.cluster.node(2).subcommand(&["connections"]);
         !listed.text.contains("10.78.")
     });
+}
+
+#[test]
+#[ignore = "takes long, needs root"]
+fn connections_and_sticks_leave_a_node_whose_disk_hangs() {
+    let mut scene = Scene::new(2, "");
+    let disk = SlowDisk::of(scene.cluster.node_mut(1));
+    let scene = scene.start().with_keepalived(false);
+    let load = Load::mixed(&scene, scene.near());
+    disk.sync_in(HANGS);
+    let run = |node, words: &[&str]| scene.cluster.node(node).subcommand(words);
+    for node in [1, 2] {
+        eventually("the node serves alone", || {
+            let page = api::get(scene.host(node), node, "/api/v1/raft");
+            page.is_some_and(|(_, it)| it["node"]["quorum_lost"] == true)
+        });
+    }
+    expect(
+        &run(1, &["sticks", "move", "192.0.2.7", "10.77.0.101"]),
+        0,
+        "",
+    );
+
+    go_round(&scene, load, 2);
+    expect(&run(2, &["sticks"]), 0, "192.0.2.7");
 }

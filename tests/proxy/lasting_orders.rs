@@ -9,6 +9,7 @@ use crate::support;
 use rustix::process::Signal;
 use support::health::{HealthServer, status_log, wait_change};
 use support::proxy::{CommandOutput, ProxyFiles, subcommand, without_port_range};
+use support::slow_disk::{HANGS, SlowDisk};
 use support::{Fleet, Proxy, Settings, client, eventually, http};
 
 const PORT: u16 = 5280;
@@ -425,4 +426,32 @@ fn a_slot_does_not_pass_to_the_group_that_takes_over_the_number() {
     assert_eq!(client::read_line(&tries).unwrap(), "g1");
     let taken = [0, 1].map(|number| shown(&proxy, number, "places_taken"));
     assert_eq!(taken, [1, 0]);
+}
+
+#[test]
+#[ignore = "takes long"]
+fn orders_and_reloads_apply_while_the_disk_hangs_and_are_saved_afterwards() {
+    let (fleet, disk) = (scene(), SlowDisk::build());
+    let builder = disk
+        .environment()
+        .iter()
+        .fold(Proxy::builder(&fleet.settings), |it, (name, value)| {
+            it.env(name, value)
+        });
+    let mut proxy = builder.start();
+    disk.sync_in(HANGS);
+    assert!(
+        done(&proxy, &["drain", "birch", "--keep"])
+            .contains("the order applies, but is not saved yet")
+    );
+    assert_eq!(homes(&fleet, 0), set(&["g0", "g2"]));
+    proxy.reload_ok(&numbered(&fleet, &[0, 1]));
+    assert_eq!(homes(&fleet, 100), set(&["g0"]));
+    let is_named = || done(&proxy, &["status"]).contains("the disk of this node hangs");
+    eventually("`status` names the disk", is_named);
+
+    disk.sync_in(0);
+    assert_eq!(proxy.stop(), 0);
+    let proxy = proxy.start_again(&fleet.settings);
+    assert!(done(&proxy, &["status"]).contains("(birch) is Draining"));
 }

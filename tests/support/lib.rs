@@ -28,6 +28,7 @@ pub mod real; // other programs in front of and behind the proxy
 pub mod rng; // the random choices of simulations
 pub mod service_manager; // in the place of systemd
 pub mod settings; // the configuration of a test
+pub mod slow_disk; // syncs that are slow, hang or fail
 pub mod stopped_thread; // stops one thread of a process
 pub mod traffic; // clients in the background
 pub mod udp; // servers and clients for UDP

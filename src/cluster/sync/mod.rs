@@ -252,6 +252,15 @@ impl Synchronizer {
         // same lock, so it cannot come between the two steps.
         let mut orders = link.try_orders();
         let generation = in_force();
+        if let Some(orders) = &mut orders {
+            let groups = generation
+                .identified_groups()
+                .map(|(it, identity)| OwnOrder::of(it, identity));
+            for (new, ordered) in orders.follow_direct(groups) {
+                changes.extend(set_order(&generation, new, ordered));
+                link.wake_supervisor();
+            }
+        }
         // Check the groups' ids even without a lease if the node has a stored table. A node that
         // starts without a leader takes the ids from its stored Raft log.
         let are_agreed = (may_state || node.has_table()) && self.has_agreed_ids(log, &generation);

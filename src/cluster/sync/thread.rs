@@ -7,15 +7,17 @@ use std::thread::Thread;
 use std::time::Duration;
 
 use arc_swap::{ArcSwap, ArcSwapOption};
-use tcpffee_raft::bootstrap::{FormCluster, FormRequest, FormResult};
+use tcpffee_raft::bootstrap::{FormCluster, FormPlan, FormRequest, FormResult};
 use tcpffee_raft::core::{PeerProgress, Role};
 use tcpffee_raft::driver::{Conflict, Handle, Status, Trouble};
-use tcpffee_raft::ids::{Index, LogTime};
+use tcpffee_raft::ids::{Index, LogTime, NodeId};
 
 use super::{FailingGroups, Leadership, Synchronizer};
 use crate::cluster::differences::{differences, different_expirations, different_keys};
 use crate::cluster::events::MemberChanges;
 use crate::cluster::form_command::lost_majority;
+use crate::cluster::majority::MajorityWatch;
+use crate::cluster::notes::Notes;
 use crate::cluster::peers::{NodeNames, PeerAddresses};
 use crate::groups::state::batch;
 use crate::proxy::{Statuses, View};
@@ -50,6 +52,7 @@ pub(in crate::cluster) struct SyncHandle {
     thread: Mutex<Option<Thread>>,
     differences: ArcSwap<Vec<String>>,
     lost_majority: ArcSwapOption<String>,
+    node_of_majority: Mutex<Option<NodeId>>,
 }
 
 impl SyncHandle {
@@ -63,6 +66,10 @@ impl SyncHandle {
     /// leader.
     pub fn lost_majority(&self) -> Option<Arc<String>> {
         self.lost_majority.load_full()
+    }
+
+    pub fn node_of_majority(&self) -> Option<NodeId> {
+        *self.node_of_majority.locked()
     }
 
     /// Wakes the sync thread, so that it checks for work now.
@@ -103,6 +110,7 @@ impl Listener for Arc<SyncHandle> {
 pub(in crate::cluster) struct SyncThread {
     pub sync: Synchronizer,
     pub handle: Arc<SyncHandle>,
+    pub notes: Arc<Notes>,
     pub event_log: Arc<EventLog>,
     pub names: Arc<NodeNames>,
     /// The stick table's Raft group.
@@ -122,12 +130,14 @@ impl SyncThread {
         *self.handle.thread() = Some(std::thread::current());
         let (clock, mut members) = (Clock::start(), MemberChanges::default());
         let (mut compared, mut addresses_at) = (None, None::<Millis>);
+        let mut majority = MajorityWatch::default();
         while !self.is_stopping.load(Ordering::Acquire) {
             self.watched.alive();
             let status = self.raft.status();
             self.sync.node().set_rejection(rejection(&status));
             batch(|| self.step(clock.now()));
             self.lead(&status, clock.now());
+            self.notes.send_due(&status, &self.view.in_force());
             self.record_differences(&mut compared);
             for line in members.since_last(&status.voters, &status.learners, &self.names) {
                 let text = format!("stick table: {line}");
@@ -138,6 +148,9 @@ impl SyncThread {
                 self.addresses.refresh(&self.view.in_force().config);
                 let lost_majority = self.lost_majority().map(Arc::new);
                 self.handle.lost_majority.store(lost_majority);
+                let plan = plan_without_leader(&mut self.raft, &status);
+                *self.handle.node_of_majority.locked() =
+                    majority.look(self.sync.node(), &status, plan.as_ref(), clock.now());
             }
             std::thread::park_timeout(if self.may_sleep_longer(&status) {
                 IDLE_INTERVAL
@@ -187,13 +200,8 @@ impl SyncThread {
         let lost = [&mut self.raft, &mut self.checks_raft]
             .into_iter()
             .find_map(|raft| {
-                let status = Some(raft.status())
-                    .filter(|it| it.leader.is_none() && it.trouble != Some(Trouble::Removed))?;
-                let (FormResult::Possible(plan) | FormResult::Refused(plan)) =
-                    raft.form_cluster(FormRequest::Plan)
-                else {
-                    return None;
-                };
+                let status = raft.status();
+                let plan = plan_without_leader(raft, &status)?;
                 Some(lost_majority(&status, &plan)).filter(|it| !it.is_empty())
             })?;
         let lost = lost
@@ -238,6 +246,18 @@ impl SyncThread {
             let text = "this node's file matches the cluster's settings again";
             self.event_log.note(EventKind::Cluster, false, text);
         }
+    }
+}
+
+/// Returns the plan of `tcpffee cluster form`, with each peer's log and leader. Returns `None` if
+/// this node has a leader or was removed.
+fn plan_without_leader(raft: &mut Handle, status: &Status) -> Option<FormPlan> {
+    if status.leader.is_some() || status.trouble == Some(Trouble::Removed) {
+        return None;
+    }
+    match raft.form_cluster(FormRequest::Plan) {
+        FormResult::Possible(plan) | FormResult::Refused(plan) => Some(plan),
+        _ => None,
     }
 }
 

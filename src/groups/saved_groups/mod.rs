@@ -19,12 +19,14 @@ use std::io::{self, ErrorKind};
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use crate::config::{GroupId, GroupSettings, Presence, ProcessSettings, ServiceId};
 use crate::groups::{GroupRegistry, Status, StickId};
-use crate::util::state_file::{Disk, KeptFile, RealDisk, set_aside_now, with_suffix};
+use crate::util::kept_file::{Disk, KeptFile, RealDisk};
+use crate::util::state_file::{set_aside_now, with_suffix};
 
 pub use labels::Label;
 use labels::saved_identities;
@@ -282,13 +284,7 @@ impl SavedGroups {
     pub fn save(&mut self, update: GroupUpdate) -> Renumbering {
         if update.groups != self.groups {
             self.groups = update.groups;
-            if let Err(error) = self.write() {
-                log::error!(
-                    "cannot write {}: {error}; after a restart, renumbered groups may lose their clients, \
-                     and orders of `tcpffee drain --keep` may be lost",
-                    self.file.path().display()
-                );
-            }
+            self.write();
         }
         update.renumbering
     }
@@ -309,11 +305,8 @@ impl SavedGroups {
             has_changed |= addresses != group.addresses;
             group.addresses = addresses;
         }
-        if has_changed && let Err(error) = self.write() {
-            log::error!(
-                "cannot write {}: {error}; after a restart, clients may get another address of a host name",
-                self.file.path().display()
-            );
+        if has_changed {
+            self.write();
         }
     }
 
@@ -362,23 +355,19 @@ impl SavedGroups {
     /// Fails if the file cannot be written. The new order applies anyway, but a restart would bring
     /// back the previous order.
     pub fn set_order(&mut self, id: GroupId, order: Option<Status>) -> io::Result<()> {
-        self.set_lasting_order(id, order, false)
+        self.set_lasting_order(id, order, false);
+        self.file.await_saved(Duration::ZERO)
     }
 
     /// Sets and saves a group's lasting drain or disable order, like [`SavedGroups::set_order`].
     /// `is_hold` is true if the order comes from a failed check with `rise = "manual"`, not from an
     /// operator.
-    pub(crate) fn set_lasting_order(
-        &mut self,
-        id: GroupId,
-        order: Option<Status>,
-        is_hold: bool,
-    ) -> io::Result<()> {
+    pub(crate) fn set_lasting_order(&mut self, id: GroupId, order: Option<Status>, is_hold: bool) {
         let mut groups = self.groups.iter_mut();
         let group = groups.find(|group| group.number == id.0 && !group.is_gone);
-        let Some(group) = group else { return Ok(()) };
+        let Some(group) = group else { return };
         (group.order, group.is_hold) = (order.and_then(LastingOrder::of), is_hold);
-        self.write()
+        self.write();
     }
 
     /// Returns the groups whose latest drain, disable or enable order has yet to reach the
@@ -419,11 +408,8 @@ impl SavedGroups {
             (saved.order, saved.is_hold, saved.is_unsent) = now;
         }
         self.groups.retain(|it| !it.is_gone || it.has_order());
-        if has_changed && let Err(error) = self.write() {
-            log::error!(
-                "cannot write {}: {error}; after a restart without a leader, orders may be outdated",
-                self.file.path().display()
-            );
+        if has_changed {
+            self.write();
         }
     }
 
@@ -436,14 +422,14 @@ impl SavedGroups {
         found.filter_map(|(identity, _)| identity).collect()
     }
 
-    /// Returns whether the last write of the groups file has failed.
-    pub(crate) fn is_unsaved(&self) -> bool {
-        self.file.is_unsaved()
+    /// Returns the groups file, to wait for its writes or to retry them.
+    pub(crate) fn file(&self) -> &KeptFile {
+        &self.file
     }
 
-    /// Writes the groups file again if the last write has failed.
-    pub(crate) fn retry(&mut self) {
-        self.file.retry();
+    /// Makes all further changes return without waiting for the disk.
+    pub(crate) fn write_in_background(&mut self) {
+        self.file.write_in_background();
     }
 
     /// Ends the `drain --keep` or `disable --keep` of a removed group whose name or former number
@@ -451,16 +437,19 @@ impl SavedGroups {
     pub fn end_order_of_removed(&mut self, wanted: &str) -> Option<io::Result<()>> {
         let before = self.groups.len();
         self.groups.retain(|group| !group.is_removed_as(wanted));
-        (self.groups.len() < before).then(|| self.write())
+        (self.groups.len() < before).then(|| {
+            self.write();
+            self.file.await_saved(Duration::ZERO)
+        })
     }
 
-    fn write(&mut self) -> io::Result<()> {
+    fn write(&self) {
         let file = FileRef {
             version: VERSION,
             groups: &self.groups,
         };
-        let bytes = serde_json::to_vec(&file)?;
-        self.file.write(Some(bytes))
+        let bytes = serde_json::to_vec(&file).expect("all keys are strings");
+        self.file.write(Some(bytes));
     }
 }
 

@@ -4,7 +4,10 @@
 use super::cluster_node::ClusterNode;
 use super::peers::{Peer, Peers};
 use super::raft::{Raft, RaftGroup, RaftRole};
+use crate::cluster::ClusterView;
 use crate::config::NoQuorum;
+use crate::stick_table::replicated::node::QUICK_FOR;
+use crate::util::disk_watch;
 
 /// Each setting that differs between this node's file and the cluster gets a warning, up to this
 /// many. One more warning gives the number of further differences.
@@ -13,8 +16,9 @@ const MAX_DIFFERENCES: usize = 20;
 const STICK_TABLE: &str = "Raft of the stick table";
 const HEALTH_CHECKS: &str = "Raft of the health checks";
 
-/// Returns the cluster-related reasons why this node is unhealthy.
-pub(super) fn reasons(raft: &Raft) -> Vec<String> {
+/// Returns the cluster-related reasons why this node is unhealthy. `is_unsteady` means that the
+/// cluster has not been answering quickly.
+pub(super) fn reasons(raft: &Raft, is_unsteady: bool) -> Vec<String> {
     let mut reasons = Vec::new();
     let stick_table = raft.stick_table.as_ref();
     let trouble = stick_table.and_then(|group| group.trouble.as_ref());
@@ -33,7 +37,7 @@ pub(super) fn reasons(raft: &Raft) -> Vec<String> {
         }
     }
     if let (Some(node), Some(group)) = (&raft.node, stick_table) {
-        reasons.extend(no_leader_reason(node, group));
+        reasons.extend(no_leader_reason(node, group, is_unsteady));
     }
     if let Some(group) = &raft.healthchecks
         && group.takes_part
@@ -90,6 +94,31 @@ pub(super) fn lost_members(raft: &Raft, peers: &Peers) -> Vec<String> {
     lost.map(line).collect()
 }
 
+/// Returns a warning for each node whose disk is slow, hangs or has failed. If clients keep waiting
+/// for the cluster and no disk explains that, returns a warning about the link.
+pub(super) fn slow_parts(cluster: Option<&ClusterView>) -> Vec<String> {
+    let mut lines =
+        Vec::from_iter(disk_watch::trouble().map(|it| format!("the disk of this node {it}")));
+    let Some(cluster) = cluster else { return lines };
+    let others = cluster.notes.troubled_disks().into_iter();
+    lines.extend(others.map(|(node, it)| format!("the disk of node {} {it}", cluster.name(node))));
+    if lines.is_empty() && cluster.node.speed().link_stalls {
+        let status = cluster.stick_table.status();
+        let leader = status.leader.filter(|&it| it != status.node);
+        let others = status
+            .voters
+            .iter()
+            .filter(|&&it| it != status.node && leader.is_none_or(|leader| it == leader));
+        lines.extend(others.map(|&node| {
+            format!(
+                "the cluster keeps answering late: check the link to node {}",
+                cluster.name(node)
+            )
+        }));
+    }
+    lines
+}
+
 fn groups(raft: &Raft) -> impl Iterator<Item = (&'static str, &RaftGroup)> {
     let stick_table = raft.stick_table.iter().map(|group| (STICK_TABLE, group));
     let healthchecks = raft.healthchecks.iter();
@@ -98,11 +127,14 @@ fn groups(raft: &Raft) -> impl Iterator<Item = (&'static str, &RaftGroup)> {
 
 /// Returns a reason for the health page if clients must wait for the cluster, or if this node has
 /// lost its quorum and applies the `no_quorum` policy. Otherwise returns `None`.
-fn no_leader_reason(node: &ClusterNode, group: &RaftGroup) -> Option<String> {
+fn no_leader_reason(node: &ClusterNode, group: &RaftGroup, is_unsteady: bool) -> Option<String> {
     if node.quorum_lost && node.has_lease && node.no_quorum == NoQuorum::Assign {
-        let text =
-            "this node serves alone until the cluster agrees with it on the groups' statuses";
-        return Some(text.to_owned());
+        let until = if is_unsteady {
+            format!("has answered quickly for up to {} s", QUICK_FOR.as_secs())
+        } else {
+            "agrees with it on the groups' statuses".to_owned()
+        };
+        return Some(format!("this node serves alone until the cluster {until}"));
     }
     if node.quorum_lost {
         let policy = match node.no_quorum {

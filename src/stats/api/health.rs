@@ -111,13 +111,10 @@ impl Statistics {
             reasons.extend(unserved_ports(&generation));
         }
         if !is_rejoining {
-            reasons.extend(cluster_health::reasons(&raft));
-            reasons.extend(
-                self.sources
-                    .cluster
-                    .as_ref()
-                    .and_then(|it| it.lost_majority()),
-            );
+            let cluster = self.sources.cluster.as_ref();
+            let is_unsteady = cluster.is_some_and(|it| it.node.speed().is_unsteady);
+            reasons.extend(cluster_health::reasons(&raft, is_unsteady));
+            reasons.extend(cluster.and_then(|it| it.lost_majority()));
         }
         let node = self.sources.cluster.as_ref().map(|cluster| &cluster.node);
         if node.is_some_and(|node| node.fallback().has_claims() && !node.phase().is_alone()) {
@@ -212,6 +209,7 @@ impl Statistics {
             .iter()
             .flat_map(|it| it.unresolved_peers());
         warnings.extend(peers.map(|peer| format!("the name of node {peer} does not resolve")));
+        warnings.extend(cluster_health::slow_parts(self.sources.cluster.as_ref()));
         warnings.extend(cluster_health::warnings(raft));
         warnings.extend(cluster_health::lost_members(raft, &self.peers()));
         warnings

@@ -302,7 +302,7 @@ pub(crate) struct Logged<T> {
 
 /// The drain, disable or enable orders for one group. They come from operators, or from a health
 /// check with `rise = "manual"`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct GroupOrder {
     /// Identifies the group, normally by a hash of its name, or of its targets if it has no name.
     /// Renumbering the group does not change this hash.

@@ -5,6 +5,7 @@ use std::collections::HashMap;
 use std::ops::ControlFlow;
 
 use super::Table;
+use super::entry::EntryState;
 use super::shard::Shard;
 use crate::groups::StickId;
 use crate::stick_table::listing::{Shard as _, Sharded};
@@ -22,6 +23,8 @@ pub(crate) struct Use {
     /// The time of the client's last activity, or the current time if a connection is open.
     pub active_at: Millis,
     pub has_expired: bool,
+    /// Whether no connection has been established with the stick, so that it may still move.
+    pub is_provisional: bool,
 }
 
 impl Table {
@@ -145,5 +148,6 @@ fn use_at(shard: &Shard, slot: u32, now: Millis) -> Use {
             entry.last_activity
         },
         has_expired: !entry.is_valid(now, &shard.expirations),
+        is_provisional: entry.state != EntryState::Active,
     }
 }

@@ -27,7 +27,10 @@ use crate::proxy;
 use crate::supervisor::systemd::{STEP_TIMEOUT, ServiceManager};
 use crate::supervisor::{Ending, Supervisor, addresses_of, host_names};
 use crate::util::counted;
+use crate::util::disk_watch::{self, DiskTrouble, HANGS_AFTER, SLOW_SYNC};
 use crate::util::event_log::EventKind;
+use crate::util::state_file::sync_directory;
+use crate::util::wait_until;
 
 /// How long the old process waits for the new process while the connections are paused.
 const PAUSED_TIMEOUT: Duration = Duration::from_secs(3);
@@ -100,6 +103,30 @@ impl Supervisor {
         ControlFlow::Continue(())
     }
 
+    /// Refuses an upgrade during which clients would wait for the disk. The new process reads the
+    /// saved groups, and a cluster's node serves only after a dozen syncs.
+    fn check_disk(&self) -> Result<(), Failure> {
+        let hangs = || matches!(disk_watch::trouble(), Some(DiskTrouble::Hangs { .. }));
+        let syncs_slowly = || {
+            let (_busy, began) = (self.watched.busy(Duration::MAX), Instant::now());
+            sync_directory(&self.environment.raft_path.join("alone")).is_ok()
+                && began.elapsed() >= SLOW_SYNC
+        };
+        // Look again, so that a hiccup that has passed prevents no upgrade.
+        if let Some(trouble) = disk_watch::trouble()
+            && (!wait_until(HANGS_AFTER, || !hangs())
+                || (self.mode.cluster().is_some() && syncs_slowly() && syncs_slowly()))
+        {
+            return Err(Failure::because(format!("the disk of this node {trouble}")));
+        }
+        match self.groups.await_saved() {
+            Err(error) if error.kind() == ErrorKind::WouldBlock => Err(Failure::because(format!(
+                "the groups are not saved yet: {error}"
+            ))),
+            _ => Ok(()),
+        }
+    }
+
     fn try_upgrade(&self) -> Result<Committed, Failure> {
         let Some(program) = &self.program else {
             return Err(Failure::needs_restart(
@@ -109,6 +136,7 @@ impl Supervisor {
         if let Some(reason) = why_irreplaceable().or_else(OtherProcess::why_unsupported) {
             return Err(Failure::needs_restart(reason));
         }
+        self.check_disk()?;
         let path = program.path().display();
         log::info!("upgrade: starting {path}");
         let (channel, started) = program

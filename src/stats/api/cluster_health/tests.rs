@@ -30,6 +30,10 @@ fn raft(status: Status, node: NodeStats, differences: &[&str]) -> Raft {
     }
 }
 
+fn reasons(raft: &Raft) -> Vec<String> {
+    super::reasons(raft, false)
+}
+
 #[test]
 fn a_node_with_a_lease_is_healthy() {
     let raft = raft(sound(), serving_node(), &[]);

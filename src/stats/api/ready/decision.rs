@@ -70,6 +70,11 @@ pub(super) enum Table {
     Starting,
     /// The node has no leader, and assigns groups by itself (`no_quorum = "assign"`).
     Assigning,
+    /// The node assigns groups by itself, although a majority with this other node works.
+    BesideMajority(NodeId),
+    /// The node belongs to no cluster, for example because the cluster has rejected its restored
+    /// disk.
+    Missing,
     /// Clients are not served, for one of three reasons. `no_quorum = "refuse"` is in effect, the
     /// cluster rejects this node, or this node is starting and other nodes have yet to add their
     /// newer sticks or statuses to the Raft log.
@@ -78,7 +83,7 @@ pub(super) enum Table {
     /// any other node.
     CutOff,
     /// Clients wait or are reset, but the other nodes are no better off: this node receives
-    /// messages from all of them, and none is the leader.
+    /// messages from all of them, and none is the leader, or the leader lacks the disks to commit.
     NoLeaderAnywhere,
 }
 
@@ -103,6 +108,8 @@ pub(super) enum NotReady {
     /// This cluster node cannot use the stick table, for example because it has no leader, so it
     /// serves no clients.
     NoTable,
+    /// This node serves alone, although a majority with this other node works.
+    BesideMajority(NodeId),
     /// Another node reaches more groups. Contains that node's id, and the groups that it reaches
     /// and this node does not.
     Better(NodeId, Vec<StickId>),
@@ -134,6 +141,8 @@ impl History {
             Some(NotReady::Stopping)
         } else if cluster.is_some_and(|cluster| !self.has_table(cluster, now)) {
             Some(NotReady::NoTable)
+        } else if let Some(Table::BesideMajority(node)) = cluster.map(|it| it.table) {
+            Some(NotReady::BesideMajority(node))
         } else if let Source::Lost(services) = &facts.source {
             Some(NotReady::NoSource(services.clone()))
         } else {
@@ -160,17 +169,17 @@ impl History {
         let trouble = now.since(*self.trouble_since.get_or_insert(now));
         let is_settled = now.since(since) >= MIN_STATE_DURATION;
         // Stay ready while clients wait for a leader, for up to about twice `no_quorum_after`. The
-        // `no_quorum` policy normally ends the wait after `no_quorum_after`, but a proposal can
-        // restart that timer.
-        let longest_wait = 2 * cluster.no_quorum_after + MIN_STATE_DURATION;
+        // `no_quorum` policy normally ends the wait sooner. Always allow for an election.
+        let longest_wait = 2 * cluster.no_quorum_after.max(MIN_STATE_DURATION) + MIN_STATE_DURATION;
         match table {
-            Table::Leased => (self.has_table, self.trouble_since) = (true, None),
+            Table::Leased | Table::Assigning | Table::BesideMajority(_) => {
+                (self.has_table, self.trouble_since) = (true, None)
+            }
             Table::Starting => self.has_table = true,
-            Table::Assigning if is_settled => (self.has_table, self.trouble_since) = (true, None),
             Table::NoLeaderAnywhere if is_settled => self.trouble_since = None,
             Table::Waiting if trouble > longest_wait => self.has_table = false,
             Table::Refusing if trouble > MIN_STATE_DURATION => self.has_table = false,
-            Table::CutOff => self.has_table = false,
+            Table::CutOff | Table::Missing => self.has_table = false,
             _ => {}
         }
         self.has_table

@@ -134,7 +134,13 @@ fn of_cluster(
             voter_contact.update(&raft, sources.clock.now()),
         ) {
             _ if cluster.node.is_behind_others() => Table::Refusing,
+            Table::Refusing if node.has_lease && cluster.node.speed().commits_slowly => {
+                Table::NoLeaderAnywhere
+            }
             Table::Waiting if starts_alone(cluster, &node, &raft) => Table::Starting,
+            Table::Assigning => cluster
+                .node_of_majority()
+                .map_or(Table::Assigning, Table::BesideMajority),
             table => table,
         },
         no_quorum_after: Duration::from_millis(node.policy.no_quorum_after_ms),
@@ -147,6 +153,7 @@ fn of_cluster(
 pub(super) fn table(node: &NodeStats, raft: &RaftStatus, heard: ReachedVoters) -> Table {
     let no_quorum = node.has_lost_quorum.then_some(node.policy.no_quorum);
     match no_quorum {
+        _ if raft.cluster.is_none() => Table::Missing,
         _ if node.rejected.is_some() => Table::Refusing,
         None if node.has_lease && node.is_stated => Table::Leased,
         Some(NoQuorum::Assign) => Table::Assigning,

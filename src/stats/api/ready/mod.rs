@@ -40,10 +40,10 @@ use decision::{History, NotReady};
 ///
 /// This page is meant for keepalived, BGP speakers, load balancers and Kubernetes. The status is
 /// 503 only if the node is stopping or is a witness, if a local problem makes it refuse every
-/// client of a service, or if another live node of the cluster reaches more servers. Problems that
-/// all nodes share, such as drained groups or dead servers, leave the status at 200. The page is
-/// also served for OPTIONS. If the `Host` header is not an accepted name (`stats_hosts`), the
-/// response shows only the status.
+/// client of a service, if a majority of the cluster works without it, or if another live node
+/// reaches more servers. Problems that all nodes share, such as drained groups or dead servers,
+/// leave the status at 200. The page is also served for OPTIONS. If the `Host` header is not an
+/// accepted name (`stats_hosts`), the response shows only the status.
 #[cfg_attr(test, utoipa::path(get, path = "/api/v1/ready", tag = "node",
     responses(
         (status = 200, description = "It should get the traffic", body = Ready),
@@ -159,7 +159,7 @@ impl Statistics {
                 offer
             });
         let better = match &not_ready {
-            Some(NotReady::Better(node, _)) => {
+            Some(NotReady::Better(node, _) | NotReady::BesideMajority(node)) => {
                 peer_hosts(&self.sources.proxy.in_force().config.peers).remove(node)
             }
             _ => None,
@@ -197,8 +197,11 @@ impl Statistics {
                 // it.
                 raft.healthchecks = None;
                 let mut reasons = vec!["the stick table of this node answers no client".to_owned()];
-                reasons.extend(cluster_health::reasons(&raft));
+                reasons.extend(cluster_health::reasons(&raft, false));
                 reasons
+            }
+            NotReady::BesideMajority(_) => {
+                vec!["this node serves alone, but a majority works without it".to_owned()]
             }
             NotReady::Better(node, groups) => {
                 let generation = self.sources.proxy.in_force();

@@ -294,7 +294,8 @@ fn only_lasting_trouble_of_its_own_table_makes_a_node_not_ready() {
         ("cut off", "LCWL", "+--+"),
         ("refuse", "LWWWRRWL", "++++---+"),
         ("assign", "LWWWWWWAAAWL", "++++++++++++"),
-        ("one disk hangs", "LWWWAWWWWWAWL", "+++++++++---+"),
+        ("alone for moments", "LWWWAWWWWWAWL", "+++++++++++++"),
+        ("clients keep waiting", "LWWWWWWWWWWL", "+++++++++--+"),
         ("all disks hang", "LWNNNNNNNNNRL", "+++++++++++++"),
     ] {
         let mut history = History::default();

@@ -250,7 +250,12 @@ impl Connections {
     }
 
     pub fn adopt_entry(&self, used: &UsedEntry, is_open: bool, now: Millis) -> Option<EntryRef> {
-        let version = Index(used.version);
+        let mut version = Index(used.version);
+        // A connection that has moved here from a lone node uses the log's stick of the same group.
+        if version == FALLBACK && !self.cx.phase.get().is_starting() {
+            let seen = self.cx.replica.stick(used.key());
+            version = seen.filter(|it| it.group == used.group)?.version;
+        }
         let (mut shard, slot) = self.records.find_or_insert(used.key.as_ref());
         // Refuse the connection if this node already uses a newer version of the stick. That can
         // happen if the connection was taken over from another node.
@@ -266,14 +271,7 @@ impl Connections {
             entry.may_be_unanswered = used.is_provisional || !used.visits.is_answered();
             entry.is_movable = used.is_movable;
         }
-        let entry = shard.entry_mut(slot)?;
-        match is_open {
-            true => entry.open += 1,
-            false => entry.connecting += 1,
-        }
-        entry.is_answered |= is_open;
-        entry.active_at = now;
-        let serial = entry.serial;
+        let serial = shard.entry_mut(slot)?.add_adopted(is_open, now);
         shard.mark_due(slot);
         Some(shard.reference(slot, serial))
     }

@@ -9,6 +9,7 @@ use arc_swap::{ArcSwap, ArcSwapOption};
 use tcpffee_raft::ids::{Index, LogTime, NodeTime};
 use tcpffee_raft::lease::LeaseReader;
 
+use super::pace::Speed;
 use super::phase::{Phase, SharedPhase};
 use super::quorum::{Moment, Quorum};
 use super::records::{LocalEntry, Waiter};
@@ -16,6 +17,7 @@ use super::registration::Registration;
 use super::runtime::Runtime;
 use super::stats::{Counters, count};
 use super::{Identity, Policy};
+use crate::config::NoQuorum;
 use crate::groups::{FirstCheck, GroupRegistry, Groups, StickId};
 use crate::net::address::Port;
 use crate::stick_table::replicated::agreed::Agreed;
@@ -40,6 +42,7 @@ pub(super) struct Context {
     /// The last time, in [`Millis`], at which this process had no lease, no quorum or no
     /// registration in the log.
     cut_off_at_ms: AtomicU64,
+    speed: ArcSwap<Speed>,
 }
 
 impl Context {
@@ -65,6 +68,7 @@ impl Context {
             counters: Counters::default(),
             rejection: ArcSwapOption::empty(),
             cut_off_at_ms: AtomicU64::new(now.running.0),
+            speed: ArcSwap::default(),
         }
     }
 
@@ -84,6 +88,25 @@ impl Context {
     /// no leader answers.
     pub fn uses_fallback(&self) -> bool {
         mutated!(SkipsTheLog) || self.phase_now() == Phase::Alone
+    }
+
+    pub fn speed(&self) -> Speed {
+        **self.speed.load()
+    }
+
+    pub fn set_speed(&self, speed: Speed) {
+        if speed != self.speed() {
+            self.speed.store(Arc::new(speed));
+        }
+    }
+
+    /// Returns whether the cluster is late, and this node will serve alone if that lasts. Known
+    /// clients then need no lease, and new clients get the group that a lone node would choose.
+    pub fn may_soon_be_alone(&self) -> bool {
+        self.speed().is_late
+            && self.policy.load().no_quorum == NoQuorum::Assign
+            && matches!(self.phase.get(), Phase::Joined | Phase::Claiming)
+            && !self.quorum.was_paused(Moment::of(&*self.runtime))
     }
 
     /// Returns an upper bound for the current log time.
@@ -125,6 +148,9 @@ impl Context {
     /// Returns whether this node may rely on the replica's stick `seen` now. This node must have a
     /// lease and be registered in the log. The stick must have a usable group and at least half of
     /// its lifetime left, and must not be marked for removal or for an idle check.
+    ///
+    /// If this node [may soon be alone](Context::may_soon_be_alone), the stick only has to outlive
+    /// `no_quorum_after`. By then, either the log or the fallback table has its renewal.
     fn is_valid(&self, key: KeyRef<'_>, seen: &ReplicaEntry, now: NodeTime) -> bool {
         let agreed = self.replica.peek_agreed();
         if seen.removed || !agreed.is_usable(seen.group) {
@@ -135,12 +161,16 @@ impl Context {
         let is_registered = self.registration.is_stated() && self.is_registered(&agreed);
         // Do not rely on a stick during its idle check, because the log may evict or reassign it.
         let is_being_checked = seen.asked_at != Index(0);
-        is_registered
-            && !is_being_checked
-            && (self
-                .lease
-                .may_hit(now, seen.expires, agreed.expiration_ms_of(key.ip.service()))
-                || mutated!(HitsWithoutLease))
+        let expiration_ms = agreed.expiration_ms_of(key.ip.service());
+        let is_leased = is_registered
+            && (self.lease.may_hit(now, seen.expires, expiration_ms) || mutated!(HitsWithoutLease));
+        let outlives_wait = || {
+            let left_ms = seen.expires.0.saturating_sub(self.lease.latest_time(now).0);
+            left_ms >= self.policy.load().no_quorum_after_ms.min(expiration_ms / 2)
+        };
+        !is_being_checked
+            && (is_leased
+                || (self.may_soon_be_alone() && outlives_wait() && !mutated!(DelaysKnownClients)))
     }
 
     pub fn is_registered(&self, agreed: &Agreed) -> bool {

@@ -25,6 +25,7 @@ mod fallback; // serves clients without a leader, and adds them to the log after
 mod leader_duties; // the operations that only the leader proposes
 mod lookups; // connections that wait for the log to assign their group
 mod operators; // operators' commands, such as moving or removing a stick
+mod pace; // detects a cluster that answers too slowly, or with interruptions
 mod phase; // whether clients are routed by the log, by the fallback table, or not at all
 mod proposals; // sends operations to the log in batches
 mod quorum; // detects whether a leader answers
@@ -55,6 +56,7 @@ use super::replica::Replica;
 pub(crate) use fallback::{Absence, Fallback};
 pub(crate) use leader_duties::due_ops;
 pub(crate) use operators::{Answers, NotPlaced, Operators};
+pub(crate) use pace::{LINK_TRIAL, LogProgress, QUICK_FOR, Speed};
 pub(crate) use phase::{Phase, SharedPhase};
 pub(crate) use proposals::Sending;
 pub use proposals::Submission;
@@ -177,6 +179,11 @@ impl Node {
     /// Returns a handle for reading the node's phase. The handle does not keep the node alive.
     pub(crate) fn shared_phase(&self) -> SharedPhase {
         self.cx.phase.clone()
+    }
+
+    /// Returns how quickly the cluster has been answering, as of the last tick.
+    pub(crate) fn speed(&self) -> Speed {
+        self.cx.speed()
     }
 
     pub(crate) fn has_lease(&self) -> bool {

@@ -251,6 +251,29 @@ impl Operators {
         }
     }
 
+    /// Takes the sticks of another node that serves alone. A stick stays as it is if the cluster
+    /// has agreed on it, or if this lone node has removed it or used it more recently.
+    pub fn take_sticks(&self, mut sticks: Vec<ImportedStick>) -> Result<(), &'static str> {
+        let (table, now) = (self.fallback.table(), self.cx.runtime.running_time());
+        let (is_alone, expirations) = (self.cx.phase.get().is_alone(), table.expirations());
+        sticks.retain(|stick| {
+            let key = stick.key.as_ref();
+            let idle_ms = expirations
+                .ms_of(key.ip.service())
+                .saturating_sub(stick.left_ms);
+            if is_alone {
+                !self.fallback.was_removed(&stick.key)
+                    && table.use_of(key, now).is_none_or(|own| {
+                        stick.left_ms > 0
+                            && now.since(own.active_at) > Duration::from_millis(idle_ms)
+                    })
+            } else {
+                self.cx.replica.stick(key).is_none()
+            }
+        });
+        self.import(&sticks).map(drop)
+    }
+
     /// Returns the operations that move a client from group `from` to group `to`, if the client has
     /// to leave `from`. A node that serves without a leader moves the client directly, and returns
     /// no operations. If `is_disabled` is `true`, open connections do not prevent the move.

@@ -48,8 +48,8 @@ pub(crate) enum Phase {
     /// node served without a leader is first added to the log (claimed).
     Claiming,
     /// The node routes clients by its local fallback table, because no leader answers. The node
-    /// also stays in this phase for a while if a leader answers, but the log's group statuses
-    /// differ from its own.
+    /// also stays in this phase for a while if a leader answers, but slowly, or with other group
+    /// statuses than its own.
     Alone,
     /// Open connections use the fallback table, but new connections wait. Either that table is
     /// being prepared, or the process was paused and must first find out whether a leader answers.
@@ -65,11 +65,28 @@ pub(super) enum Leader {
     Answers,
     /// No leader has answered for `no_quorum_after`.
     Silent,
-    /// There is no recent answer from a leader, but `no_quorum_after` has not passed either.
+    /// A leader answers, but this node has had no lease for `no_quorum_after`, and so cannot use
+    /// the answers.
+    GrantsNoLease,
+    /// The waits for the leader's answers have added up to `no_quorum_after`. This applies only
+    /// with `no_quorum = "assign"`, because a slow leader is better than refusing all clients.
+    TooSlow,
+    /// There is no recent answer from a leader, but `no_quorum_after` has not passed either. For a
+    /// node that serves alone, also: the answers have not been quick for long enough.
     Unknown,
     /// This process has just woken from a pause, so its earlier observations of the leader are
     /// outdated.
     Forgotten,
+}
+
+impl Leader {
+    /// Returns whether `no_quorum` applies.
+    pub fn is_absent(self) -> bool {
+        matches!(
+            self,
+            Leader::Silent | Leader::GrantsNoLease | Leader::TooSlow
+        )
+    }
 }
 
 /// A summary of what the other running nodes have announced in the log.
@@ -127,10 +144,7 @@ impl Phase {
         use Phase::*;
         let joined = if facts.has_absence { Claiming } else { Joined };
         let without_leader = if facts.assigns { Alone } else { Refusing };
-        let (is_silent, answers) = (
-            facts.leader == Leader::Silent,
-            facts.leader == Leader::Answers,
-        );
+        let (is_silent, answers) = (facts.leader.is_absent(), facts.leader == Leader::Answers);
         let may_rejoin = |leased_for| facts.log_agrees || leased_for >= MAX_WAIT_FOR_STATUSES;
         match (self, facts.leased_for) {
             (Resuming, _) if !facts.assigns => Starting,

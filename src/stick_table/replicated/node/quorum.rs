@@ -1,9 +1,9 @@
 //! Detects whether a leader answers this node.
 //!
-//! The leader is considered silent if proposals have had no answer for `no_quorum_after`. If there
-//! are no proposals, it is considered silent if the node has had no lease for that long. The state
-//! of the network connections to other nodes is ignored. An answered proposal is needed to end the
-//! silence, so a node without a quorum keeps proposing.
+//! The leader is considered silent if proposals have had no answer for `no_quorum_after`, or if the
+//! node has had no lease for that long. The state of the network connections to other nodes is
+//! ignored. An answered proposal is needed to end the silence, so a node without a quorum keeps
+//! proposing.
 //!
 //! Only the time in which this process was running is measured. A paused node cannot tell whether
 //! the leader was silent, so the timer restarts after a pause.
@@ -66,11 +66,22 @@ struct Observations {
     /// The time of the last answer to a proposal. It is also set when the process starts or wakes
     /// from a pause.
     answered_at: Millis,
+    /// When the last answered proposal was sent, and when its answer arrived.
+    last_answer: (Millis, Millis),
     /// The last time at which this node had a lease.
     leased_at: Millis,
     /// The send time of each unanswered proposal, by proposal number.
     proposals: BTreeMap<u64, Millis>,
     next_number: u64,
+}
+
+impl Observations {
+    fn unanswered_for(&self, now: Millis) -> Duration {
+        let oldest = self.proposals.values().min();
+        oldest.map_or(Duration::ZERO, |&sent_at| {
+            now.since(self.answered_at.max(sent_at))
+        })
+    }
 }
 
 impl Quorum {
@@ -79,6 +90,7 @@ impl Quorum {
             paused_ms: AtomicI64::new(now.paused_ms()),
             seen: Mutex::new(Observations {
                 answered_at: now.running,
+                last_answer: Default::default(),
                 leased_at: now.running,
                 proposals: BTreeMap::new(),
                 next_number: 0,
@@ -112,10 +124,22 @@ impl Quorum {
     /// answer.
     pub fn proposal_done(&self, number: u64, is_answered: bool, now: Millis) {
         let mut seen = self.seen.locked();
-        seen.proposals.remove(&number);
-        if is_answered {
+        if let Some(sent_at) = seen.proposals.remove(&number)
+            && is_answered
+        {
+            seen.last_answer = (sent_at, now);
             seen.answered_at = now;
         }
+    }
+
+    /// Returns how long proposals have been waiting without any answer.
+    pub fn unanswered_for(&self, now: Millis) -> Duration {
+        self.seen.locked().unanswered_for(now)
+    }
+
+    /// Returns when the last answered proposal was sent, and when its answer arrived.
+    pub fn last_answer(&self) -> (Millis, Millis) {
+        self.seen.locked().last_answer
     }
 
     /// Returns whether any proposal is still waiting for an answer.
@@ -137,14 +161,16 @@ impl Quorum {
             seen.leased_at = now.running;
         }
         if self.was_paused(now) {
-            seen.answered_at = now.running;
+            (seen.answered_at, seen.leased_at) = (now.running, now.running);
             return Leader::Forgotten;
         }
-        let oldest = seen.proposals.values().min();
-        let silent_since = seen.answered_at.max(*oldest.unwrap_or(&seen.leased_at));
-        if now.running.since(silent_since) > timeout {
+        let answers = seen.answered_at > since.max(now.running - timeout);
+        let lacks_lease = now.running.since(seen.leased_at) > timeout;
+        if lacks_lease && answers {
+            Leader::GrantsNoLease
+        } else if lacks_lease || seen.unanswered_for(now.running) > timeout {
             Leader::Silent
-        } else if seen.answered_at > since.max(now.running - timeout) {
+        } else if answers {
             Leader::Answers
         } else {
             Leader::Unknown
@@ -176,14 +202,15 @@ mod tests {
     }
 
     #[test]
-    fn an_idle_node_loses_the_leader_with_its_lease_and_regains_it_with_an_answer() {
+    fn an_idle_node_loses_the_leader_with_its_lease_and_regains_it_with_an_answer_and_a_lease() {
         let quorum = Quorum::new(at(0));
         assert_eq!(tick(&quorum, at(2_000), true), Unknown);
         assert_eq!(tick(&quorum, at(5_000), false), Unknown);
         assert_eq!(tick(&quorum, at(5_001), false), Silent);
         let probe = quorum.proposed(at(5_100).running);
         quorum.proposal_done(probe, true, at(5_200).running);
-        assert_eq!(tick(&quorum, at(5_202), false), Answers);
+        assert_eq!(tick(&quorum, at(5_202), false), GrantsNoLease);
+        assert_eq!(tick(&quorum, at(5_300), true), Answers);
     }
 
     #[test]

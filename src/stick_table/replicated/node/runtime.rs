@@ -4,6 +4,7 @@ use bytes::Bytes;
 use tcpffee_raft::ids::NodeTime;
 use tcpffee_raft::proposals::ReplyCallback;
 
+use super::LogProgress;
 use crate::groups::Groups;
 use crate::stick_table::Ticket;
 use crate::stick_table::question::Question;
@@ -32,6 +33,10 @@ pub(crate) trait Runtime: Send + Sync {
     fn unapplied_commands(&self) -> Vec<Bytes> {
         Vec::new()
     }
+    fn log_progress(&self) -> LogProgress {
+        LogProgress::default()
+    }
+
     /// Returns whether the process was started from scratch, and not by an upgrade.
     fn has_started_cold(&self) -> bool {
         false

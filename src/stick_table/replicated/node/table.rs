@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use tcpffee_raft::ids::Index;
+use tcpffee_raft::ids::{Index, NodeTime};
 
 use crate::groups::{Groups, StickId};
 use crate::stick_table::replicated::capability::Capability;
@@ -25,15 +25,12 @@ impl StickTable for Node {
             return Route::Refuse(Refusal::Rejected);
         }
         let phase = self.phase();
-        let may_hit = || !phase.is_starting() && self.fallback.unclaimed(request.client).is_none();
-        let hit = || may_hit().then(|| self.connections.hit(request.client, now))?;
         let route = if phase == Phase::Alone || mutated!(SkipsTheLog) {
             self.fallback.route_alone(request)
         } else if let Some(route) = self.lookups.leave_if_outranked(request) {
             route
-        } else if let Some(assignment) = hit() {
-            count(&self.cx.counters.hits);
-            Route::Group(assignment)
+        } else if let Some(route) = self.route_known(request, now) {
+            route
         } else if phase == Phase::Refusing {
             Route::Refuse(Refusal::NoQuorum)
         } else {
@@ -151,9 +148,15 @@ impl StickTable for Node {
     }
 
     fn adopt(&self, used: &UsedEntry, is_open: bool, now: Millis) -> EntryRef {
-        self.connections
-            .adopt_entry(used, is_open, now)
-            .unwrap_or(EntryRef::STALE)
+        let is_own = self.cx.uses_fallback()
+            || (self.phase() == Phase::Claiming
+                && self.fallback.unclaimed(Client::Key(used.key())).is_some());
+        let adopted = if is_own {
+            self.fallback.adopt_alone(used, is_open, now)
+        } else {
+            self.connections.adopt_entry(used, is_open, now)
+        };
+        adopted.unwrap_or(EntryRef::STALE)
     }
 
     fn is_ready(&self) -> bool {
@@ -217,6 +220,23 @@ impl StickTable for Node {
 }
 
 impl Node {
+    /// Routes a known client, or returns `None` if that needs the log. A client that is not claimed
+    /// yet waits for its claim only while the cluster is quick.
+    pub(super) fn route_known(&self, request: &RouteRequest<'_>, now: NodeTime) -> Option<Route> {
+        if self.cx.phase.get().is_starting() {
+            return None;
+        }
+        if self.fallback.unclaimed(request.client).is_some() {
+            return self
+                .cx
+                .may_soon_be_alone()
+                .then(|| self.fallback.route_alone(request));
+        }
+        let assignment = self.connections.hit(request.client, now)?;
+        count(&self.cx.counters.hits);
+        Some(Route::Group(assignment))
+    }
+
     /// Returns the reason why [`StickTable::route`] currently refuses every client, or `None` if it
     /// does not.
     pub(crate) fn refusal_of_all(&self) -> Option<Refusal> {

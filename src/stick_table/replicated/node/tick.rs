@@ -67,9 +67,15 @@ impl Node {
         {
             self.reports.note_unregistered(own.unregistered_at);
         }
+        let was_late = cx.may_soon_be_alone();
         let is_new_phase = self.transitions.advance(&mut state.transitions);
         let is_lost = self.has_lost_quorum();
         self.probe(state, is_lost, now);
+        let is_late = cx.may_soon_be_alone();
+        if is_late && !was_late {
+            self.lookups
+                .answer_known(|request| self.route_known(request, now));
+        }
         if is_lost || !cx.has_lease() {
             cx.note_cut_off();
         }
@@ -89,9 +95,14 @@ impl Node {
         let unreported = self.reports.report_first_uses();
         let waited = now.since(state.reported_at);
         let repeats = || waited >= RETRY_MS && cx.has_lease() && self.reports.take_unknown_holds();
+        // Report sooner while the cluster is late, because clients then use sticks that expire
+        // soon.
+        let may_expire = was_late && (waited >= RETRY_MS || !is_late);
         let is_urgent = is_stated
             && !is_lost
-            && (unreported >= MAX_UNREPORTED || (repeats() && !mutated!(DelaysLostReleases)));
+            && (unreported >= MAX_UNREPORTED
+                || may_expire
+                || (repeats() && !mutated!(DelaysLostReleases)));
         if state.was_stated && (is_urgent || waited >= interval) {
             state.reported_at = now;
             self.reports.report_all();
@@ -110,6 +121,8 @@ impl Node {
         let is_calm = self.phase() == Phase::Joined
             && self.cx.registration.is_stated()
             && self.proposer.lengths() == (0, 0)
+            && !self.speed().needs_probes
+            && self.cx.runtime.log_progress().uncommitted.is_none()
             && self.cx.lease.until(now)?.since(now) > 2 * FIRST_PROBE_MS;
         let reports = state.reported_at.plus(self.report_interval_ms());
         let probe = state.lease?.1.plus(FIRST_PROBE_MS);
@@ -132,6 +145,8 @@ impl Node {
         let is_overdue = |(_, at)| state.probed_at <= at && now.since(at) >= FIRST_PROBE_MS;
         let is_due = if is_lost {
             now.since(state.probed_at) >= PROBE_MS
+        } else if self.speed().needs_probes {
+            now.since(state.probed_at) >= RETRY_MS
         } else {
             let assigns = self.cx.policy.load().no_quorum == NoQuorum::Assign;
             assigns && state.lease.is_some_and(is_overdue)

@@ -4,10 +4,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tcpffee_raft::ids::NodeId;
+use tcpffee_raft::ids::{NodeId, NodeTime};
+use tcpffee_raft::settings::Settings;
 
 use super::context::Context;
 use super::fallback::Fallback;
+use super::pace::{Pace, Sample, Speed};
 use super::phase::{Facts, Leader, Others, Phase};
 use super::proposals::{Proposer, Sending};
 use super::quorum::Moment;
@@ -20,7 +22,7 @@ use crate::stick_table::replicated::ops::Op;
 use crate::util::clock::Millis;
 
 /// The time within which a node normally gets a lease once a leader answers. A node that takes
-/// longer cannot follow the log, for example because its disk has failed. It then withdraws its
+/// longer cannot follow the log, for example because it needs a snapshot. It then withdraws its
 /// announcement that it has clients to add to the log, so that other nodes do not wait for it.
 const LEASED_WITHIN: Duration = Duration::from_secs(2);
 
@@ -43,6 +45,9 @@ pub(super) struct TransitionState {
     has_announced: Option<bool>,
     /// The time since which a leader has been answering while this node has had no lease.
     without_lease_since: Option<Millis>,
+    pace: Pace,
+    /// The end of the lease at the previous tick.
+    lease_until: Option<NodeTime>,
 }
 
 impl Transitions {
@@ -58,7 +63,7 @@ impl Transitions {
     /// this at each tick.
     pub fn advance(&self, state: &mut TransitionState) -> bool {
         let (from, now) = (self.cx.phase.get(), Moment::of(&*self.cx.runtime));
-        let facts = self.facts(from, now, state.since);
+        let facts = self.facts(from, now, state);
         let to = from.next(&facts);
         if to != from || facts.leader == Leader::Forgotten {
             state.since = now.running;
@@ -94,16 +99,62 @@ impl Transitions {
         }
     }
 
-    fn facts(&self, phase: Phase, now: Moment, since: Millis) -> Facts {
+    /// Measures how quickly the cluster answers, and publishes the result.
+    fn measure_speed(&self, phase: Phase, now: Moment, state: &mut TransitionState) -> Speed {
+        let (cx, until) = (&self.cx, self.cx.lease.until(self.cx.runtime.boot_time()));
+        let age = |until: NodeTime| {
+            Settings::default()
+                .hit_lease_ms
+                .saturating_sub(until.since(now.boot))
+        };
+        let is_renewed = std::mem::replace(&mut state.lease_until, until) != until;
+        let (agreed, was_paused) = (cx.replica.load_agreed(), cx.quorum.was_paused(now));
+        if was_paused {
+            state.pace.note_pause();
+        }
+        let speed = state.pace.observe(Sample {
+            now: now.running,
+            unanswered_for: cx.quorum.unanswered_for(now.running),
+            last_answer: cx.quorum.last_answer(),
+            lease_age: until.map(age).map(Duration::from_millis),
+            is_renewed: is_renewed && !was_paused,
+            log: cx.runtime.log_progress(),
+            processes: agreed
+                .members
+                .values()
+                .fold(0, |sum, it| it.boot.wrapping_add(sum)),
+            has_spare_member: cx.replica.roles().members > 2,
+            is_alone: phase.is_alone(),
+            no_quorum_after: Duration::from_millis(cx.policy.load().no_quorum_after_ms),
+        });
+        cx.set_speed(speed);
+        speed
+    }
+
+    fn facts(&self, phase: Phase, now: Moment, state: &mut TransitionState) -> Facts {
+        let speed = self.measure_speed(phase, now, state);
+        let stays_alone = phase == Phase::Alone && speed.is_unsteady;
+        if stays_alone {
+            self.fallback.forget_contact(speed.commits_slowly);
+        }
         let (cx, contact) = (&self.cx, self.fallback.contact());
         let policy = **cx.policy.load();
+        let assigns = policy.no_quorum == NoQuorum::Assign;
         let timeout = Duration::from_millis(policy.no_quorum_after_ms);
+        let leader = match cx
+            .quorum
+            .observe(now, contact.is_some(), state.since, timeout)
+        {
+            Leader::Answers | Leader::Unknown if assigns && speed.is_too_slow => Leader::TooSlow,
+            Leader::Answers if stays_alone => Leader::Unknown,
+            leader => leader,
+        };
         Facts {
-            assigns: policy.no_quorum == NoQuorum::Assign,
+            assigns,
             is_cold: cx.runtime.has_started_cold(),
             has_table: self.has_table(),
             has_absence: self.fallback.absence().is_some(),
-            leader: cx.quorum.observe(now, contact.is_some(), since, timeout),
+            leader,
             leased_for: contact.map(|it| now.running.since(it.at)),
             log_agrees: phase.decides_alone()
                 && contact.is_some_and(|it| it.had_majority || self.has_same_statuses()),
@@ -146,7 +197,7 @@ impl Transitions {
 
     fn report(&self, phase: Phase, facts: &Facts, has_warned: &mut bool) {
         let is_answered = facts.leader == Leader::Answers || facts.leased_for.is_some();
-        let is_silent = facts.leader == Leader::Silent || facts.leased_for.is_none();
+        let is_silent = facts.leader.is_absent() || facts.leased_for.is_none();
         if phase.has_lost_quorum() && is_silent && !*has_warned {
             *has_warned = true;
             count(&self.cx.counters.quorum_losses);
@@ -156,7 +207,12 @@ impl Transitions {
             } else {
                 "clients are reset until one does (no_quorum = \"refuse\")"
             };
-            let text = format!("no leader of the stick table answers: {consequence}");
+            let how = if facts.leader == Leader::TooSlow {
+                " in time"
+            } else {
+                ""
+            };
+            let text = format!("no leader of the stick table answers{how}: {consequence}");
             self.cx.runtime.note(true, text);
         } else if !phase.has_lost_quorum() && is_answered && *has_warned {
             *has_warned = false;
@@ -172,7 +228,8 @@ impl Transitions {
     /// Without a leader the proposal waits, so it is among the first that the next leader receives.
     fn announce(&self, phase: Phase, facts: &Facts, state: &mut TransitionState) {
         let (has_lease, now) = (facts.leased_for.is_some(), self.cx.runtime.running_time());
-        let is_left_out = facts.leader == Leader::Answers && !has_lease;
+        let is_left_out =
+            matches!(facts.leader, Leader::Answers | Leader::GrantsNoLease) && !has_lease;
         state.without_lease_since = is_left_out.then(|| state.without_lease_since.unwrap_or(now));
         if !state.announcement.is_free() || !(has_lease || facts.has_table) {
             return;

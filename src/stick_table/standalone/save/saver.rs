@@ -12,6 +12,7 @@ use crate::util::clock::{Clock, in_ms};
 use crate::util::locks::Lock;
 use crate::util::state_file;
 use crate::util::watched_loops::WatchedLoops;
+use crate::util::{disk_watch, wait_until};
 
 use super::KeyShape;
 use super::paths::Paths;
@@ -112,13 +113,18 @@ pub(super) type SaveRequest = crossbeam_channel::Sender<Result<(), String>>;
 const SAVE_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl TableSaver {
-    /// Blocks until the table's current contents are synced to disk. Fails after `SAVE_TIMEOUT`.
+    /// Blocks until the table's current contents are synced to disk. Fails after `SAVE_TIMEOUT`,
+    /// or soon if the disk is slow or hangs.
     pub(crate) fn save_now(&self) -> Result<(), String> {
         let (request, result) = crossbeam_channel::bounded(1);
         self.shared.requests().push(request);
         self.thread.iter().for_each(|it| it.thread().unpark());
-        let result = result.recv_timeout(SAVE_TIMEOUT);
-        result.unwrap_or_else(|_| Err("the disk does not answer".to_owned()))
+        wait_until(SAVE_TIMEOUT, || {
+            !result.is_empty() || disk_watch::trouble().is_some()
+        });
+        result
+            .recv_timeout(Duration::from_secs(1))
+            .unwrap_or_else(|_| Err("the disk does not answer".to_owned()))
     }
 
     /// Starts saving `table` to `path`: once now, and then every `save_interval` if something has

@@ -15,6 +15,7 @@ use crate::logging::RateLimit;
 use crate::stick_table::Table;
 use crate::stick_table::store::SHARDS;
 use crate::util::clock::{Clock, Millis};
+use crate::util::disk_watch;
 use crate::util::watched_loops::{WatchedLoop, WatchedLoops};
 
 use super::KeyShape;
@@ -256,7 +257,7 @@ impl SaveThread {
             Some(journal) if journal.is_empty() => journal.sequence(),
             _ => self.next_sequence,
         };
-        match Journal::create(&self.paths, &self.header(sequence, false)) {
+        match disk_watch::write(|| Journal::create(&self.paths, &self.header(sequence, false))) {
             Ok(journal) => {
                 self.journal = Some(journal);
                 self.next_sequence = sequence + 1;
@@ -409,7 +410,7 @@ impl SaveWriter {
         let write_all = move || {
             for order in incoming {
                 let entries = match &order.only_sync {
-                    Some(journal) => journal.sync_data().map(|()| None),
+                    Some(journal) => disk_watch::sync(|| journal.sync_data()).map(|()| None),
                     None => write_save(&table, &paths, &order.header, order.now).map(Some),
                 };
                 if outgoing.send(SaveResult { order, entries }).is_err() {

@@ -10,6 +10,7 @@ use crate::stick_table::standalone::Table;
 use crate::stick_table::standalone::entry::{Entry, EntryState};
 use crate::stick_table::store::{SHARDS, SLOTS_PER_LOCK};
 use crate::util::clock::{Millis, in_ms};
+use crate::util::disk_watch;
 use crate::util::state_file;
 
 use super::codec::{self, BLOCK_BYTES, FileKind, Header};
@@ -189,7 +190,7 @@ impl Journal {
             // Leave the journal marked as broken if the write fails, because part of the block may
             // then be in the file.
             self.is_broken = true;
-            self.file.write_all(block)?;
+            disk_watch::write(|| self.file.write_all(block))?;
             self.is_broken = false;
             self.records += *records;
         }

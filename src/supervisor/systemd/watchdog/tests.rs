@@ -98,6 +98,8 @@ fn a_busy_loop_need_not_answer_within_its_limit() {
     let watched_loops = WatchedLoops::default();
     let watched = watched_loops.register("loop", |_| ());
     let busy = watched.busy(Duration::from_secs(600));
+    // The end of an inner exemption leaves the outer one.
+    drop(watched.busy(Duration::from_secs(1)));
     watched_loops.probe();
     assert!(watched_loops.unresponsive().is_empty());
     drop(busy);

@@ -36,7 +36,7 @@ use crate::stick_table::replicated::entry::Entry;
 use crate::stick_table::standalone::restore::RestoredEntry;
 use crate::stick_table::store::{SLOTS_PER_LOCK, StoredEntry};
 use crate::stick_table::{
-    Client, ClientIp, Cursor, Expirations, Key, KeyRef, Settings, Table, Visits,
+    Client, ClientIp, Cursor, Expirations, ImportedStick, Key, KeyRef, Settings, Table, Visits,
 };
 use crate::util::clock::{Millis, in_ms};
 use crate::util::locks::Lock;
@@ -108,6 +108,10 @@ struct State {
     /// The time at which the fallback table was restored after a crash, if it was. The last
     /// activity of the restored sticks is unknown.
     crashed_at: Option<Millis>,
+    /// The last applied log index when this process began to serve alone in the current absence.
+    applied: Index,
+    /// Whether the log ran during the absence, but too slowly for any node to serve from it.
+    was_log_slow: bool,
     contact: Option<Contact>,
 }
 
@@ -160,6 +164,8 @@ impl Fallback {
             absence,
             since: now,
             crashed_at: (!was_clean).then_some(now),
+            applied: Index(0),
+            was_log_slow: false,
             contact: None,
         };
         if absence.is_some() {
@@ -182,6 +188,23 @@ impl Fallback {
     /// all the clients from that period yet. Otherwise returns `None`.
     pub fn absence(&self) -> Option<Absence> {
         self.state().absence
+    }
+
+    /// Returns up to `limit` sticks of the fallback table, and the position to continue at.
+    pub fn own_sticks(&self, from: Cursor, limit: usize) -> (Vec<ImportedStick>, Option<Cursor>) {
+        let (now, expirations) = (self.cx.runtime.running_time(), self.table.expirations());
+        let (uses, next) = self.table.uses(from, limit, now);
+        let sticks = uses
+            .into_iter()
+            .filter(|it| !it.has_expired && !it.is_provisional)
+            .map(|it| ImportedStick {
+                left_ms: expirations
+                    .ms_of(it.key.ip.service())
+                    .saturating_sub(in_ms(now.since(it.active_at))),
+                key: it.key,
+                group: it.group,
+            });
+        (sticks.collect(), next)
     }
 
     /// Returns whether clients that this node served without a leader still have to be added to the
@@ -237,6 +260,15 @@ impl Fallback {
         Index(self.outdated_upto.load(Ordering::Acquire))
     }
 
+    /// Forgets the first lease since this node began to serve alone. Call this while the cluster is
+    /// too slow to rejoin, because that time is part of the absence. `commits_slowly` means that
+    /// the log is slow for the other nodes too.
+    pub(super) fn forget_contact(&self, commits_slowly: bool) {
+        let mut state = self.state.locked();
+        state.contact = None;
+        state.was_log_slow |= commits_slowly;
+    }
+
     pub(super) fn has_had_contact(&self) -> bool {
         self.state().contact.is_some()
     }
@@ -260,7 +292,12 @@ impl Fallback {
             return None;
         }
         let mut state = self.state.locked();
-        let (since, absence) = (state.since, state.absence);
+        let State {
+            since,
+            absence,
+            was_log_slow,
+            ..
+        } = *state;
         Some(*state.contact.get_or_insert_with(|| {
             let (at, log_time) = (self.cx.runtime.running_time(), self.cx.replica.time());
             let absent_ms = in_ms(at.since(since)) + self.cx.policy.load().no_quorum_after_ms;
@@ -270,7 +307,9 @@ impl Fallback {
             Contact {
                 at,
                 log_time,
-                had_majority: self.cx.replica.roles().members > 2 && passed_ms > absent_ms / 2,
+                had_majority: self.cx.replica.roles().members > 2
+                    && passed_ms > absent_ms / 2
+                    && !was_log_slow,
             }
         }))
     }
@@ -285,6 +324,10 @@ impl Fallback {
             let serial = replica.next_serial();
             state.absence.take_if(|it| *it == Absence::UNKNOWN);
             (state.since, state.contact) = (now, None);
+            state.was_log_slow = false;
+            if state.absence.is_none() || state.applied == Index(0) {
+                state.applied = replica.applied();
+            }
             let absence = state.absence.get_or_insert(Absence {
                 serial,
                 log_time_ms: replica.time().0,
@@ -452,7 +495,10 @@ impl Fallback {
             .registry
             .counters_of(seen.group)
             .add_outdated_stick();
-        let is_valid = !seen.removed && seen.expires > self.cx.replica.time();
+        // Ignore a stick that a late lookup has created since this node began to serve alone. No
+        // connection has used that stick, and its node may have chosen by hash instead.
+        let is_unused = seen.made_by.is_some() && seen.version > self.state().applied;
+        let is_valid = !seen.removed && !is_unused && seen.expires > self.cx.replica.time();
         is_valid.then_some((seen.group, self.cx.replica.visits(key)?))
     }
 

@@ -101,6 +101,27 @@ impl Fallback {
         }
     }
 
+    /// Counts a connection that has moved here from another node. Returns `None` if this node has
+    /// given the client another group.
+    pub(in super::super) fn adopt_alone(
+        &self,
+        used: &UsedEntry,
+        is_open: bool,
+        now: Millis,
+    ) -> Option<EntryRef> {
+        let known = self.with_own_entry(used.key(), |now| self.table.get(used.key(), now));
+        if known.is_some_and(|it| it.group != used.group) {
+            return None;
+        }
+        let (mut shard, slot) = self.records.find_or_insert(used.key());
+        let own = self.table.adopt(used, is_open, now);
+        if shard.entry(slot).is_none_or(|it| it.own != own) {
+            shard.assign(slot, used.group, FALLBACK, LogTime(0))?.own = own;
+        }
+        let serial = shard.entry_mut(slot)?.add_adopted(is_open, now);
+        Some(shard.reference(slot, serial))
+    }
+
     /// Calls `pass_on` with the fallback table and the connection's stick, and returns the result.
     /// Returns `None` if the connection does not use the fallback table.
     pub(in super::super) fn with_own<T>(
@@ -172,11 +193,18 @@ impl Fallback {
     pub(in super::super) fn remove_alone(&self, key: &Key) {
         let (_, mut shard) = self.records.lock_shard(key.as_ref());
         self.replace(&mut shard, key.as_ref());
-        if shard.replaced.contains(key) {
-            shard.removed.insert(key.clone());
-        }
+        shard.removed.insert(key.clone());
         let now = self.cx.runtime.running_time();
         self.table.remove_stick(key.as_ref(), now);
+    }
+
+    /// Returns whether an operator has removed the client while this node had no leader.
+    pub(in super::super) fn was_removed(&self, key: &Key) -> bool {
+        self.records
+            .lock_shard(key.as_ref())
+            .1
+            .removed
+            .contains(key)
     }
 
     /// Calls [`Table::fail_over`] on the fallback table, for a node without a leader.

@@ -81,7 +81,7 @@ impl Fallback {
             || self.cx.replica.state_of(key.as_ref()) == Some(EntryState::Pinned)
     }
 
-    /// Copies into the fallback table the clients that other nodes have assigned or moved in the
+    /// Copies into the fallback table the clients that are assigned or moved in the
     /// unapplied `batches`.
     fn copy_unapplied(&self, batches: Vec<Batch>, now: Millis) {
         if self.absence().is_some_and(|it| it.has_lapsed) {
@@ -109,8 +109,11 @@ impl Fallback {
             };
             let key = self.key_of(&client);
             if is_own {
-                asked.insert(key);
-                continue;
+                asked.insert(key.clone());
+                // Follow this node's own proposal only if the other nodes have it too.
+                if !self.cx.speed().shares_log {
+                    continue;
+                }
             }
             let (seen, agreed) = (
                 self.cx.replica.stick(key.as_ref()),

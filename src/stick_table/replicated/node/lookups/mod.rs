@@ -61,12 +61,27 @@ impl Lookups {
     /// Starts a lookup of the client's group through the log, or joins a lookup that is already
     /// pending. Returns `Route::Wait`; the connection gets its group later.
     pub fn ask_log(&self, ask: &RouteRequest<'_>) -> Route {
+        self.look_up(ask, self.waiter(ask))
+    }
+
+    /// Starts a lookup like [`Lookups::ask_log`], for a connection that cannot use its client's
+    /// group.
+    fn ask_again(&self, ask: &RouteRequest<'_>) -> Route {
+        self.look_up(
+            ask,
+            Waiter {
+                is_leaving: true,
+                ..self.waiter(ask)
+            },
+        )
+    }
+
+    fn look_up(&self, ask: &RouteRequest<'_>, waiter: Waiter) -> Route {
         count(&self.cx.counters.waits);
         let (key, kind) = match ask.client {
             Client::Key(key) => (key, LookupKind::Key),
             Client::LatestOf(ip) => (KeyRef { ip, slice: None }, LookupKind::Latest),
         };
-        let waiter = self.waiter(ask);
         let (mut shard, slot) = self.records.find_or_insert(key);
         let Some(record) = shard.record_mut(slot) else {
             return Route::Refuse(Refusal::NoQuorum);
@@ -111,6 +126,7 @@ impl Lookups {
             port: ask.port,
             slot_in: ask.slot_in,
             until: self.cx.runtime.running_time() + Duration::from_millis(timeout_ms),
+            is_leaving: false,
         }
     }
 
@@ -131,7 +147,7 @@ impl Lookups {
         // If some node has served without a leader and has not yet added those clients to the log,
         // choose by hash, as that node did. That node may already have served this client.
         let replica = &self.cx.replica;
-        let group = if replica.roles.load().claiming.is_empty()
+        let group = if (replica.roles.load().claiming.is_empty() && !self.cx.may_soon_be_alone())
             || !Capability::HashedStickIds.is_in(replica.version())
         {
             self.balancer.choose_with(balance, groups, at, key, now)?
@@ -201,6 +217,9 @@ impl Lookups {
     fn answer_waiters(&self, index: Index, asked: &Key, kind: LookupKind, given: &AssignedEntry) {
         let is_own =
             self.cx.uses_fallback() || self.fallback.unclaimed(kind.client(asked)).is_some();
+        if is_own && given.created {
+            self.correct_late_stick(asked, given);
+        }
         if !self.cx.has_lease() || is_own {
             return self.defer_lookup(asked, kind);
         }
@@ -249,6 +268,25 @@ impl Lookups {
         drop(shard);
         for (waiter, answer) in answers {
             self.cx.complete(waiter, Route::Group(answer));
+        }
+    }
+
+    /// Moves a stick that a late lookup has just created to the group that this node has meanwhile
+    /// given the client alone. Otherwise another node could use the stick before it is claimed.
+    fn correct_late_stick(&self, key: &Key, given: &AssignedEntry) {
+        let own = self
+            .fallback
+            .table()
+            .use_of(key.as_ref(), self.cx.runtime.running_time());
+        if let Some(own) = own.filter(|it| it.group != given.group) {
+            self.proposer.push(QueuedOp {
+                op: Op::Move {
+                    key: own.key,
+                    version: given.version,
+                    to: own.group,
+                },
+                purpose: Purpose::Notice,
+            });
         }
     }
 
@@ -415,21 +453,57 @@ impl Lookups {
                 Some(std::mem::take(&mut lookup.waiters))
             });
         for waiter in waiters.unwrap_or_default() {
-            let route = self.cx.with_groups(|groups| {
-                self.cx.uses_fallback().then(|| {
-                    self.fallback.route_alone(&RouteRequest {
-                        client: kind.client(key),
-                        port: waiter.port,
-                        groups,
-                        slot_in: None,
-                        ticket: waiter.ticket,
-                        now: self.cx.runtime.running_time(),
-                    })
-                })
+            let route = self.route_waiter(kind.client(key), waiter, |request| {
+                self.cx
+                    .uses_fallback()
+                    .then(|| self.fallback.route_alone(request))
             });
             let refused = Route::Refuse(Refusal::NoQuorum);
-            self.cx.complete(waiter, route.flatten().unwrap_or(refused));
+            self.cx.complete(waiter, route.unwrap_or(refused));
         }
+    }
+
+    /// Routes the waiting connections of known clients for which `route` no longer needs the log.
+    pub fn answer_known(&self, route: impl Fn(&RouteRequest<'_>) -> Option<Route>) {
+        for (key, kind) in awaited_lookups(&self.records) {
+            let waiters = self
+                .records
+                .find(key.as_ref())
+                .and_then(|(mut shard, slot)| {
+                    let lookup = shard.record_mut(slot)?.lookups[kind as usize].as_mut()?;
+                    Some(Vec::from_iter(
+                        lookup.waiters.extract_if(.., |it| !it.is_leaving),
+                    ))
+                });
+            let mut rest = PendingLookup::default();
+            for waiter in waiters.unwrap_or_default() {
+                match self.route_waiter(kind.client(&key), waiter, &route) {
+                    Some(route) => self.cx.complete(waiter, route),
+                    None => rest.waiters.push(waiter),
+                }
+            }
+            if !rest.waiters.is_empty() {
+                self.put_back(&key, kind, rest);
+            }
+        }
+    }
+
+    fn route_waiter(
+        &self,
+        client: Client<'_>,
+        waiter: Waiter,
+        route: impl Fn(&RouteRequest<'_>) -> Option<Route>,
+    ) -> Option<Route> {
+        self.cx.with_groups(|groups| {
+            route(&RouteRequest {
+                client,
+                port: waiter.port,
+                groups,
+                slot_in: None,
+                ticket: waiter.ticket,
+                now: self.cx.runtime.running_time(),
+            })
+        })?
     }
 
     /// Sends the deferred lookups again. If the quorum `is_lost`, routes or refuses all waiting

@@ -49,7 +49,7 @@ impl Lookups {
             // The stick was replaced: another connection of the client may have got a new group
             // meanwhile. If the server is dead, look the client up again.
             return match refused && self.is_dead(failed) {
-                true => self.ask_log(ask),
+                true => self.ask_again(ask),
                 false => keeps_group,
             };
         };
@@ -73,7 +73,7 @@ impl Lookups {
             return if has_lost_server {
                 self.ask_for_another(ask, &key, |key| Op::Unreached { key, version })
             } else if refused && has_left && self.is_dead(failed) {
-                self.ask_log(ask)
+                self.ask_again(ask)
             } else {
                 keeps_group
             };
@@ -171,6 +171,7 @@ impl Lookups {
         let leaves = has_to_leave
             || (matches!(ask.client, Client::Key(_))
                 && self.cx.has_lease()
+                && !self.cx.may_soon_be_alone()
                 && is_outranked(ask.groups, group, ask.port, key, ask.now)
                 && (at_once || is_idle()));
         let leave = |key| Op::Leave {
@@ -189,7 +190,7 @@ impl Lookups {
             purpose: Purpose::Notice,
         });
         let client = Client::Key(key.as_ref());
-        self.ask_log(&RouteRequest { client, ..*ask })
+        self.ask_again(&RouteRequest { client, ..*ask })
     }
 
     /// Handles a move that the log has applied at `index`: routes the waiting connection to the

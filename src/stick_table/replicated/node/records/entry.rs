@@ -91,6 +91,18 @@ pub(in super::super) enum Hold {
 }
 
 impl LocalEntry {
+    /// Counts a connection from an upgrade or an evacuation, and returns the entry's serial.
+    pub fn add_adopted(&mut self, is_open: bool, now: Millis) -> u64 {
+        if is_open {
+            self.open += 1;
+        } else {
+            self.connecting += 1;
+        }
+        self.is_answered |= is_open;
+        self.active_at = now;
+        self.serial
+    }
+
     /// Returns whether this state can be dropped: no connection uses the stick, and the log has
     /// acknowledged all reports.
     pub fn is_unused(&self) -> bool {

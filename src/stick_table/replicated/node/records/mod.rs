@@ -133,6 +133,8 @@ pub(super) struct Waiter {
     /// The time at which the connection stops waiting, by the clock that excludes pauses of the
     /// process.
     pub until: Millis,
+    /// Whether the connection waits for another group than the one in the client's stick.
+    pub is_leaving: bool,
 }
 
 /// How a lookup identifies its client. A key's record can have one pending lookup of each kind.
@@ -197,8 +199,7 @@ pub(super) struct Shard {
     /// The keys whose sticks in the replica are superseded: while there was no leader, the fallback
     /// table took over these keys.
     pub replaced: HashSet<Key>,
-    /// The keys whose sticks an operator removed while there was no leader. They are all in
-    /// `replaced` too.
+    /// The keys whose sticks an operator removed while there was no leader.
     pub removed: HashSet<Key>,
     next_serial: u64,
     /// The log index of this node's last `Op::Move` or `Op::GiveUp` for a stick of this shard.

@@ -1,5 +1,5 @@
-//! The connection between two nodes during an evacuation. It is a side stream (a non-Raft
-//! connection to a Raft port), and uses the same framing as an upgrade.
+//! A direct connection between two nodes, for evacuations and [notes](super::notes). It is a side
+//! stream (a non-Raft connection to a Raft port), and uses the same framing as an upgrade.
 
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, SocketAddr, TcpStream};
@@ -13,14 +13,13 @@ use socket2::{Domain, Socket, Type};
 use tcpffee_raft::transport::SideStream;
 use tcpffee_raft::wire::secrets::Secrets;
 
-use super::FromOther;
 use crate::net::bind_source::source_besides;
 use crate::net::channel::{invalid, is_closed, read_frame, write_frame};
 use crate::util::clock::with_times_shifted;
 
 /// The timeout for connecting to another node. It allows for one lost SYN.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1_500);
-/// How long a node waits for the other node's next message during an evacuation.
+/// How long a node waits for the other node's next message.
 pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(4);
 
 #[derive(Debug)]
@@ -36,7 +35,7 @@ impl Link {
     /// `movable` addresses, so the link survives the move.
     pub fn connect(to: SocketAddr, secrets: &Secrets, movable: &[IpAddr]) -> io::Result<Link> {
         let mut result = Err(ErrorKind::PermissionDenied.into());
-        for key in secrets.keys() {
+        for key in or_public(secrets)?.keys() {
             let socket = Socket::new(Domain::for_address(to), Type::STREAM, None)?;
             if let Some(source) = source_besides(movable, to) {
                 socket.bind(&SocketAddr::new(source, 0).into())?;
@@ -51,7 +50,7 @@ impl Link {
     }
 
     pub fn accept(socket: TcpStream, secrets: &Secrets) -> io::Result<Link> {
-        SideStream::accept(prepared(socket)?, secrets).map(Link::over)
+        SideStream::accept(prepared(socket)?, &or_public(secrets)?).map(Link::over)
     }
 
     fn over(stream: SideStream) -> Link {
@@ -85,19 +84,21 @@ impl Link {
         with_times_shifted(self.behind_ms, || read_frame(&mut self.stream))
     }
 
-    /// Receives the other node's reply. A `Failed` reply is returned as an error with its reason.
-    pub fn answer(&mut self, timeout: Duration) -> io::Result<FromOther> {
-        match self.receive(timeout)?.0 {
-            FromOther::Failed(reason) => Err(io::Error::other(reason)),
-            answer => Ok(answer),
-        }
-    }
-
     /// Waits until the link has data to read or is closed. Returns `false` if `timeout` passes
     /// first.
     pub fn wait_readable(&self, timeout: Duration) -> bool {
         let mut polled = [PollFd::new(self.stream.socket(), PollFlags::IN)];
         poll(&mut polled, Timespec::try_from(timeout).ok().as_ref()).is_ok_and(|ready| ready > 0)
+    }
+}
+
+/// Returns `secrets`, or a publicly known key if the cluster has no secret. Such a cluster already
+/// trusts everybody who reaches its ports, and cannot have `movable_addresses`.
+fn or_public(secrets: &Secrets) -> io::Result<Secrets> {
+    if secrets.keys().is_empty() {
+        Secrets::new(&[&b"tcpffee without a peer secret"[..]]).map_err(io::Error::other)
+    } else {
+        Ok(secrets.clone())
     }
 }
 
