@@ -85,9 +85,9 @@ impl Resource {
 /// A request to evict sessions of `service` while the total use of `resource` exceeds `limit`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Demand {
-    resource: Resource,
-    limit: usize,
-    service: ServiceId,
+    pub resource: Resource,
+    pub limit: usize,
+    pub service: ServiceId,
 }
 
 /// One worker's state for sharing the process-wide limits among services.
@@ -102,6 +102,15 @@ pub struct Shares {
     /// For each service whose new connections are blocked by the process's `max_connections`, the
     /// time when the blocking began.
     held_up_since: BTreeMap<ServiceId, Millis>,
+}
+
+impl Shares {
+    /// Queues an eviction request for the other workers.
+    pub fn demand(&mut self, demand: Demand) {
+        if !self.demands.contains(&demand) {
+            self.demands.push(demand);
+        }
+    }
 }
 
 /// Returns the effective `max_connections`, and the number of connections by which it may be
@@ -162,8 +171,8 @@ pub fn evict_from_largest(
         limit,
         service,
     };
-    if !end_one(sessions, cx, demand) && !cx.shares.demands.contains(&demand) {
-        cx.shares.demands.push(demand);
+    if !end_one(sessions, cx, demand) {
+        cx.shares.demand(demand);
     }
     Some(most)
 }

@@ -94,6 +94,19 @@ fn sessions_leave_local_ports_to_other_programs() {
 }
 
 #[test]
+#[ignore = "needs root"]
+fn a_worker_without_sessions_gets_a_local_port_from_another_worker() {
+    netns::in_new_namespace(|| {
+        netns::sysctl("net.ipv4.ip_local_port_range", "20000 20319");
+        let bind = |port| UdpSocket::bind(("0.0.0.0", port)).unwrap();
+        let _taken: Vec<_> = (20_002..20_320).map(bind).collect();
+        let scene = Scene::new(1);
+        let _proxy = Proxy::start(&scene.settings().set("workers", 8));
+        flood(&scene, 20, 40);
+    });
+}
+
+#[test]
 fn udp_responses_ends_a_session_when_each_datagram_has_had_its_answers() {
     let scene = Scene::new(2);
     let settings = scene.settings().set("udp_responses", 1);

@@ -21,7 +21,7 @@ use crate::groups::GroupCounters;
 use crate::logging::RateLimit;
 use crate::proxy::service::Service;
 use crate::proxy::session::{AnySession, Session};
-use crate::proxy::shares::{self, Resource};
+use crate::proxy::shares::{self, Demand, Resource};
 use crate::proxy::worker::arena::SessionId;
 use crate::proxy::worker::inbox::Message;
 use crate::proxy::worker::{Context, Sessions};
@@ -118,10 +118,11 @@ fn max_unanswered(cx: &Context) -> usize {
 }
 
 fn max_ports(cx: &mut Context, service: &Service) -> usize {
-    let ports = match cx.udp_table.shortage {
-        Some((sessions, until)) if cx.now < until => sessions,
-        _ => cx.udp_sockets.ports(cx.now) * service.sources.fewest_of_a_family(),
-    };
+    let ports = cx
+        .shared
+        .udp
+        .ports_in_shortage(cx.now)
+        .unwrap_or_else(|| cx.udp_sockets.ports(cx.now) * service.sources.fewest_of_a_family());
     ports - ports / FREE_PORTS_SHARE
 }
 
@@ -258,7 +259,7 @@ pub fn free_connection(sessions: &mut Sessions, cx: &mut Context, service: Servi
 }
 
 /// Evicts one UDP session for each session that found no free local port in this turn of the event
-/// loop.
+/// loop. If this worker has no session to evict, the other workers do that.
 pub fn free_ports(sessions: &mut Sessions, cx: &mut Context) {
     let without_port = std::mem::take(&mut cx.udp_table.without_port);
     for service in &without_port {
@@ -271,7 +272,16 @@ pub fn free_ports(sessions: &mut Sessions, cx: &mut Context) {
                 .ranks
                 .of(service.config.id)
                 .least_needed(has_port, cx.now);
-            displace(sessions, cx, victim);
+            if !displace(sessions, cx, victim) {
+                let limit = Resource::Ports
+                    .used(cx, service)
+                    .saturating_sub(without_port.len());
+                cx.shares.demand(Demand {
+                    resource: Resource::Ports,
+                    limit,
+                    service: service.config.id,
+                });
+            }
         }
     }
 }

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use foldhash::quality::RandomState;
@@ -25,9 +25,19 @@ pub struct UdpSessions {
     open: AtomicUsize,
     /// The number of sessions with each [`Rank`].
     ranked: [AtomicUsize; 3],
+    /// The number of sessions that were open when local ports last ran out.
+    open_at_shortage: AtomicUsize,
+    /// The time until which `open_at_shortage` serves as the number of ports, in [`Millis`].
+    shortage_until_ms: AtomicU64,
 }
 
 impl UdpSessions {
+    /// Returns how many local ports the sessions could get, if ports have run out recently.
+    pub(super) fn ports_in_shortage(&self, now: Millis) -> Option<usize> {
+        (now.0 < self.shortage_until_ms.load(Ordering::Acquire))
+            .then(|| self.open_at_shortage.load(Ordering::Relaxed))
+    }
+
     pub fn open(&self) -> usize {
         self.open.load(Ordering::Relaxed)
     }
@@ -72,9 +82,6 @@ pub struct Table {
     pub(super) ranks: AllRanks,
     /// The service of each session that found no free local port in this turn of the event loop.
     pub(super) without_port: Vec<Arc<Service>>,
-    /// The number of sessions at which local ports last ran out, and the time until which that
-    /// number serves as the port limit.
-    pub(super) shortage: Option<(usize, Millis)>,
     /// For each service, the start of the current rate-limit period, and the number of eviction
     /// requests sent to other workers since then.
     pub(super) requests: HashMap<ServiceId, (Millis, u32)>,
@@ -178,10 +185,10 @@ impl Table {
     /// of the event loop's turn, to free a port.
     pub fn note_shortage(&mut self, all: &UdpSessions, service: &Arc<Service>, now: Millis) {
         self.without_port.push(Arc::clone(service));
-        self.shortage = Some((
-            all.open().saturating_sub(self.without_port.len()),
-            now + SHORTAGE_DURATION,
-        ));
+        let with_port = all.open().saturating_sub(self.without_port.len());
+        all.open_at_shortage.store(with_port, Ordering::Relaxed);
+        all.shortage_until_ms
+            .store((now + SHORTAGE_DURATION).0, Ordering::Release);
     }
 }
 

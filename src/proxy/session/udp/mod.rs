@@ -45,9 +45,9 @@ use crate::util::clock::Millis;
 
 pub use handover::HandedUdpClient;
 
-/// The maximum number of retries after a session has found no free local port. Before each retry,
-/// the worker tries to evict another session to free a port.
-const MAX_PORT_TRIES: u8 = 3;
+/// The pauses before the retries of a session that has found no free local port. In each pause,
+/// another session is evicted to free a port. That takes longer if a busy worker has to do it.
+const PORT_PAUSES_MS: [u64; 6] = [1, 1, 10, 50, 250, 1_000];
 
 /// How long a new session waits for other workers to evict one of its client's sessions, if the
 /// client is at its limit.
@@ -389,13 +389,17 @@ impl Transport for Udp {
     }
 
     fn await_port(session: &mut Session<Udp>, cx: &mut Context) -> Step<bool> {
-        if session.transport.port_tries == MAX_PORT_TRIES {
+        let Some(&pause_ms) = PORT_PAUSES_MS.get(usize::from(session.transport.port_tries)) else {
             return Ok(false);
-        }
+        };
         session.transport.port_tries += 1;
         cx.udp_table
             .note_shortage(&cx.shared.udp, &session.view.service, cx.now);
-        session.pause(cx, cx.now + Duration::from_millis(1), AfterPause::Connect)?;
+        session.pause(
+            cx,
+            cx.now + Duration::from_millis(pause_ms),
+            AfterPause::Connect,
+        )?;
         Ok(true)
     }
 
