@@ -164,7 +164,7 @@ settings! {
         /// Overrides the service's `udp_timeout` for this group.
         udp_timeout: Option<Duration> =
             seconds(1, YEAR_MS), Unset("the general `udp_timeout`"), "300", NewConnections;
-        /// Maximum number of connections to the group through this node. Up to 1,024 more wait for
+        /// Maximum number of connections to the group through this node. Further ones wait for
         /// at most `queue_timeout`.
         ///
         /// Leave room for all connections that a client's session needs, see docs/SERVERS.md.

@@ -72,6 +72,8 @@ pub struct GroupCounters {
     /// The last connect to any port of a port range, if that connect got no response. This failure
     /// applies to all ports in the group's port ranges.
     pub(super) range_failure: LastFailure,
+    /// When a port outside the group's port ranges last failed a client.
+    pub(super) single_port_failed: LastTime,
     pub(super) stick_watchers: Watchers,
     pub(super) connection_watchers: Watchers,
     pub(super) last_turns: LastTurns,
@@ -117,6 +119,7 @@ impl GroupCounters {
             cluster_backup_rank: AtomicU8::new(0),
             connecting: CachePadded::default(),
             range_failure: LastFailure::default(),
+            single_port_failed: LastTime::default(),
             stick_watchers: Watchers::default(),
             connection_watchers: Watchers::default(),
             last_turns: LastTurns::default(),

@@ -1,8 +1,9 @@
-//! Remembers which targets have failed a client's connect. This works without health checks.
+//! Remembers which targets have failed clients, so that new clients avoid them. This works without
+//! health checks.
 //!
-//! After a failed connect, new clients avoid the target for a pause. Then one new client tries the
-//! target, which starts the next pause. The first successful connect ends the avoidance. Each node
-//! of a cluster uses only its own connects.
+//! A failed connect counts at once; `misses` decides when hang-ups and silence count. New clients then
+//! avoid the target for a pause. Then one new client tries the target, which starts the next pause.
+//! The first success ends the avoidance. Each node of a cluster uses only its own observations.
 
 use std::sync::atomic::{AtomicI32, AtomicU64, Ordering};
 use std::time::Duration;
@@ -10,7 +11,7 @@ use std::time::Duration;
 use rustix::io::Errno;
 
 use super::udp::LastTime;
-use super::{Group, Target};
+use super::{Group, Miss, Target, TargetState};
 use crate::config::Protocol;
 use crate::net::address::Port;
 use crate::util::clock::Millis;
@@ -20,7 +21,24 @@ use crate::util::clock::Millis;
 const PAUSE_AFTER_REFUSAL: Duration = Duration::from_secs(1);
 /// How long new clients avoid a target after a connect got no response. The pause is long, because
 /// another try may cost a client the whole `connect_timeout`.
-const PAUSE_AFTER_SILENCE: Duration = Duration::from_secs(10);
+pub(super) const PAUSE_AFTER_SILENCE: Duration = Duration::from_secs(10);
+/// How long a failure that no client meets again is a warning, and counts against the other ports of
+/// its group.
+pub(crate) const FAILURE_LASTS: Duration = Duration::from_secs(60);
+/// How long a client of a sticky service prefers other groups after a server has hung up on it.
+const OWN_HANG_UP_LASTS: Duration = Duration::from_secs(600);
+
+/// The reason why a new client prefers other groups to a group. Stronger reasons sort last.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Doubt {
+    /// Another single port of the group fails, and the client's stick would apply to that port too.
+    OtherPort,
+    /// The target accepts connections and closes them without a byte.
+    HangsUp,
+    /// A connect to the target has just failed, or its UDP clients get no answers. Only this reason
+    /// can start a backup.
+    Failed,
+}
 
 /// The time and error of a target's latest connect, if that connect has failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,6 +68,10 @@ impl Failure {
     }
 }
 
+fn is_recent(failed: Option<Millis>, now: Millis) -> bool {
+    failed.is_some_and(|at| now < at + FAILURE_LASTS)
+}
+
 fn is_silence(error: Errno) -> bool {
     matches!(
         error,
@@ -68,6 +90,32 @@ pub(super) struct LastFailure {
     /// When a connect last failed. Unlike `at_ms`, this time is kept after a successful connect.
     failed: LastTime,
     recovered: LastTime,
+    /// When a health check of the target last passed.
+    check_passed: LastTime,
+    /// Until when a check's answer from a UDP target outweighs silence towards clients, in [`Millis`].
+    answers_check_until_ms: AtomicU64,
+}
+
+impl TargetState {
+    /// Records the result of a health check of exactly this target. `answer_lasts` is set if the
+    /// check expects a UDP answer, and is the time until its next result at the latest.
+    pub(crate) fn note_check(&self, has_passed: bool, answer_lasts: Option<Duration>, now: Millis) {
+        let failure = &self.failure;
+        if has_passed {
+            failure.check_passed.note(now);
+        }
+        let Some(lasts) = answer_lasts else {
+            return;
+        };
+        let until = if has_passed { now + lasts } else { now };
+        failure
+            .answers_check_until_ms
+            .store(until.0, Ordering::Relaxed);
+        if has_passed && failure.get().is_some_and(|it| it.error == Errno::TIMEDOUT) {
+            failure.clear(now);
+            self.misses.clear();
+        }
+    }
 }
 
 impl LastFailure {
@@ -134,13 +182,11 @@ impl Group {
     /// Returns the targets whose last connect has failed. If the service also lists individual
     /// ports, the ports in port ranges are left out, because they are often closed.
     pub(crate) fn failed_targets(&self) -> impl Iterator<Item = (Port, &Target, Failure)> {
-        let service = &self.settings.service;
-        let has_single = !service.single_ports.is_empty() || !service.single_udp_ports.is_empty();
         let failed = self
             .targets
             .all_used()
             .filter_map(|(port, it)| Some((port, it, it.state.failure.get()?)));
-        failed.filter(move |(port, ..)| !(has_single && self.is_in_range(*port)))
+        failed.filter(move |(port, ..)| !self.is_data_port(*port))
     }
 
     /// Returns whether a client's connect to this server port has failed within the last `within`,
@@ -183,14 +229,112 @@ impl Group {
         if is_silence(error) && self.is_in_range(port) {
             self.counters.range_failure.set(error, began, now);
         }
+        self.note_failed_port(port, now);
+    }
+
+    fn note_failed_port(&self, port: Port, now: Millis) {
+        if !self.is_in_range(port) {
+            self.counters.single_port_failed.note(now);
+        }
+    }
+
+    /// Records that a UDP session has had no answer since it `began`. If that counts against the
+    /// target, it is treated like a connect that has timed out.
+    pub(crate) fn note_silence(&self, port: Port, miss: Miss, began: Millis) {
+        if let Some(Target { state, .. }) = self.targets.get(port)
+            && state.failure.answers_check_until_ms.load(Ordering::Relaxed) <= miss.at.0
+            && state.misses.add(miss)
+        {
+            self.note_failure(port, Errno::TIMEDOUT, began, miss.at);
+        }
+    }
+
+    /// Records a hang-up, and returns whether it counts against the target. It never does on a data
+    /// port, where an empty FTP download looks the same.
+    pub(crate) fn note_hang_up(&self, port: Port, miss: Miss) -> bool {
+        let target = self.targets.get(port).filter(|_| !self.is_data_port(port));
+        let counts = target.is_some_and(|it| it.state.misses.add(miss));
+        if counts {
+            self.note_failed_port(port, miss.at);
+        }
+        counts
+    }
+
+    /// Returns the targets with recent hang-ups that count against them.
+    pub(crate) fn hanging_up(&self, now: Millis) -> impl Iterator<Item = (Port, &Target)> {
+        self.targets.all_used().filter(move |(port, it)| {
+            !port.is_udp() && is_recent(it.state.misses.counted_at(), now)
+        })
+    }
+
+    /// Returns why a new client of `port` should prefer other groups, or `None` if it should not. `key`
+    /// returns the hash of the client's key.
+    pub(crate) fn doubt(&self, port: Port, key: impl Fn() -> u64, now: Millis) -> Option<Doubt> {
+        let state = self.targets.used(port).map(|it| &*it.state);
+        let is_due = state.and_then(|it| it.misses.is_due(&key, now));
+        let failure = self.failure_at(port);
+        if let Some(failure) = failure.filter(|it| !it.is_due(now)) {
+            let is_udp_silence = port.is_udp() && failure.error == Errno::TIMEDOUT;
+            return (!is_udp_silence || is_due != Some(true)).then_some(Doubt::Failed);
+        }
+        // Send a client elsewhere after its own hang-up, even if that does not count. The balancer
+        // would otherwise choose the same group for it again and again.
+        let is_sticky = self.settings.service.sticky;
+        let own_lasts = if is_sticky {
+            OWN_HANG_UP_LASTS
+        } else {
+            PAUSE_AFTER_SILENCE
+        };
+        let own = state.and_then(|it| it.misses.missed_at(&key));
+        if !port.is_udp() && (is_due == Some(false) || own.is_some_and(|at| now < at + own_lasts)) {
+            return Some(Doubt::HangsUp);
+        }
+        // Let a try of this port go ahead. Otherwise two failed ports would keep each other untried.
+        let is_try = failure.is_some() || is_due.is_some();
+        (is_sticky && !is_try && self.other_failing_port(port, now).is_some())
+            .then_some(Doubt::OtherPort)
+    }
+
+    /// Returns a single port besides `port` that has failed clients recently. A failed connect is
+    /// outdated if a check of that port has passed since, or if the server has come back on `port`.
+    pub(crate) fn other_failing_port(&self, port: Port, now: Millis) -> Option<Port> {
+        if !is_recent(self.counters.single_port_failed.get(), now) {
+            return None;
+        }
+        let recovered = self
+            .targets
+            .used(port)
+            .and_then(|it| it.state.failure.recovered.get());
+        let fails = |Target { state, .. }: &Target| {
+            let failed = state.failure.get().map(|it| it.at);
+            let failed =
+                failed.filter(|_| failed >= recovered.max(state.failure.check_passed.get()));
+            is_recent(failed.max(state.misses.counted_at()), now)
+        };
+        let singles = |protocol| {
+            let numbers = self.settings.service.single_ports_of(protocol).iter();
+            numbers.map(move |&it| Port::new(protocol, it))
+        };
+        singles(Protocol::Tcp)
+            .chain(singles(Protocol::Udp))
+            .find(|&it| it != port && self.targets.used(it).is_some_and(fails))
     }
 
     /// Clears the failures of all targets. Call this when health checks or an operator bring the
     /// group Up again.
     pub(crate) fn forget_failures(&self, now: Millis) {
-        self.targets
-            .all_used()
-            .for_each(|(_, it)| self.note_success(it, now));
+        for (_, target) in self.targets.all_used() {
+            self.note_success(target, now);
+            target.state.misses.clear();
+        }
+    }
+
+    /// Returns whether `port` is in a range of a service that also has single ports, as the passive
+    /// ports of FTP are.
+    fn is_data_port(&self, port: Port) -> bool {
+        let service = &self.settings.service;
+        let has_single = !service.single_ports.is_empty() || !service.single_udp_ports.is_empty();
+        has_single && self.is_in_range(port)
     }
 
     fn is_in_range(&self, port: Port) -> bool {

@@ -13,9 +13,10 @@ mod addresses; // chooses among the addresses of a host name
 mod changes; // notifies the cached lists of groups when a group's status or load changes
 mod counters; // counts and state that outlive a reload
 pub(crate) mod discovery; // tracks the addresses for which `discover` creates groups
-mod failures; // remembers which targets have failed a client's connect
+mod failures; // remembers which targets have failed clients, so that new clients avoid them
 mod group; // one group's settings, status and weight
 mod handover; // passes the groups' state to the new process at an upgrade
+mod misses; // decides when hang-ups and silence count against a server
 pub mod own_listeners; // detects targets that point back at this proxy
 mod pools; // caches which groups of a service take new clients
 mod ranking; // finds the least loaded among many groups
@@ -43,9 +44,11 @@ pub(crate) use counters::Connecting;
 pub use counters::{GroupCounters, GroupRegistry};
 
 pub(crate) use changes::status_version;
+pub(crate) use failures::{Doubt, FAILURE_LASTS};
 pub use group::Group;
 use group::PARTS;
 pub use handover::HandedGroup;
+pub(crate) use misses::Miss;
 pub(crate) use pools::{Lineup, Pool, ServicePools};
 pub(crate) use ranking::Measure;
 pub(crate) use service_load::ServiceLoad;

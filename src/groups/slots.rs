@@ -5,19 +5,19 @@
 //! longest. Methods that pass on a slot return that connection, and the caller must notify it.
 //! Without `max_connections`, connections take no slots.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::util::locks::Lock;
 
-/// The maximum number of connections that may be queued for one group that has reached its
-/// `max_connections`.
+/// The length of a group's queue in versions up to 0.3.0. Now only the process's `max_connections`
+/// limits a queue.
 pub const MAX_QUEUED: usize = 1024;
 
 /// A connection that needs a slot (one unit of a group's `max_connections`), and may have to wait
 /// for it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Waiter {
     /// The index of the worker that owns the connection.
     pub worker: usize,
@@ -35,8 +35,7 @@ pub enum SlotResult {
     Taken,
     /// The group has reached `max_connections`, so the connection now waits in the queue.
     Queued,
-    /// The group has reached `max_connections` and its queue is full, so the connection was not
-    /// queued.
+    /// This result no longer occurs, because a queue has no limit of its own.
     QueueFull,
 }
 
@@ -58,7 +57,9 @@ struct SlotState {
     /// The number of connections that count against `max_connections`. It exceeds `max` if the
     /// limit was set below the number of open connections.
     taken: u64,
-    queue: VecDeque<Waiter>,
+    /// The waiting connections by their numbers, which rise in the order of arrival.
+    queue: BTreeMap<usize, Waiter>,
+    numbers: HashMap<Waiter, usize>,
 }
 
 impl SlotState {
@@ -72,15 +73,15 @@ impl SlotState {
         if !self.has_room() {
             return None;
         }
-        let first = self.queue.pop_front()?;
+        let (_, first) = self.queue.pop_first()?;
+        self.numbers.remove(&first);
         self.taken += 1;
         Some(first)
     }
 }
 
 impl Slots {
-    /// Counts `waiter` against the group's `max_connections`, or queues it if the limit is reached
-    /// and the queue has room.
+    /// Counts `waiter` against the group's `max_connections`, or queues it if the limit is reached.
     pub fn request(&self, waiter: Waiter) -> SlotResult {
         if self.max.load(Ordering::Relaxed) == 0 {
             return SlotResult::NotNeeded;
@@ -92,11 +93,11 @@ impl Slots {
             debug_assert!(state.queue.is_empty(), "no queue while there is room");
             state.taken += 1;
             SlotResult::Taken
-        } else if state.queue.len() < MAX_QUEUED {
-            state.queue.push_back(waiter);
-            SlotResult::Queued
         } else {
-            SlotResult::QueueFull
+            let next = state.queue.last_key_value().map_or(0, |(last, _)| last + 1);
+            let number = *state.numbers.entry(waiter).or_insert(next);
+            state.queue.insert(number, waiter);
+            SlotResult::Queued
         };
         self.publish(&state);
         result
@@ -125,9 +126,9 @@ impl Slots {
     /// that it has been admitted and is about to be notified.
     pub fn leave_queue(&self, waiter: Waiter) -> bool {
         let mut state = self.state.locked();
-        let at = state.queue.iter().position(|&other| other == waiter);
+        let at = state.numbers.remove(&waiter);
         if let Some(at) = at {
-            state.queue.remove(at);
+            state.queue.remove(&at);
         }
         self.publish(&state);
         at.is_some()
@@ -136,11 +137,14 @@ impl Slots {
     /// Returns how many connections are ahead of `waiter` in the queue, or `None` if it is not
     /// queued.
     pub fn place_of(&self, waiter: Waiter) -> Option<usize> {
-        self.state
-            .locked()
-            .queue
-            .iter()
-            .position(|&other| other == waiter)
+        let state = self.state.locked();
+        Some(state.queue.range(..*state.numbers.get(&waiter)?).count())
+    }
+
+    /// Returns a number that orders `waiter` among the queued connections. Unlike
+    /// [`Slots::place_of`], this takes constant time.
+    pub(crate) fn number_of(&self, waiter: Waiter) -> Option<usize> {
+        self.state.locked().numbers.get(&waiter).copied()
     }
 
     /// Changes the group's `max_connections`. Open connections beyond the new limit stay open.
@@ -258,16 +262,17 @@ mod tests {
     }
 
     #[test]
-    fn the_queue_is_limited() {
+    fn a_long_queue_keeps_its_order_while_connections_leave() {
         let slots = slots(1);
-        slots.request(waiter(0));
-        for at in 1..=MAX_QUEUED as u64 {
-            assert_eq!(slots.request(waiter(at)), SlotResult::Queued);
-        }
-        assert_eq!(slots.request(waiter(9_999)), SlotResult::QueueFull);
-        assert_eq!(slots.queued(), MAX_QUEUED as u64);
-        assert!(slots.leave_queue(waiter(7)));
-        assert_eq!(slots.request(waiter(9_999)), SlotResult::Queued);
+        request(&slots, 0..=50_000);
+        (2..50_000)
+            .rev()
+            .for_each(|at| assert!(slots.leave_queue(waiter(at))));
+        assert_eq!(slots.place_of(waiter(50_000)), Some(1));
+        assert_eq!(
+            [1, 2].map(|_| slots.release()),
+            [1, 50_000].map(|at| Some(waiter(at)))
+        );
     }
 
     #[test]

@@ -10,7 +10,7 @@ use super::changes::note_change;
 use super::state::StateCell;
 use super::udp::FailedChecks;
 use super::{TargetState, Targets};
-use crate::config::TargetAddr;
+use crate::config::{Protocol, TargetAddr};
 use crate::util::clock::Millis;
 use crate::util::locks::Lock;
 
@@ -103,6 +103,9 @@ pub struct SharedStatus {
     /// The time since which checks have had no response from the server's host, in [`Millis`]. It
     /// is 0 while the host responds.
     unreachable_since_ms: AtomicU64,
+    /// The end of the last time in which no group of the service was Up, in [`Millis`]. It is
+    /// `u64::MAX` while that lasts.
+    awaited_until_ms: AtomicU64,
     failed_checks: ArcSwapOption<FailedChecks>,
     targets: ArcSwapOption<Targets>,
 }
@@ -115,6 +118,7 @@ impl SharedStatus {
             with_reason: Mutex::new((status, Arc::from(reason))),
             first_check: AtomicU8::new(FirstCheck::Passed as u8),
             unreachable_since_ms: AtomicU64::new(0),
+            awaited_until_ms: AtomicU64::new(0),
             failed_checks: ArcSwapOption::empty(),
             targets: ArcSwapOption::empty(),
         }
@@ -183,6 +187,37 @@ impl SharedStatus {
         Some(Arc::clone(
             &self.targets.load().as_ref()?.udp_at(address)?.state,
         ))
+    }
+
+    /// Returns the state of the group's target with exactly this protocol and address.
+    pub(crate) fn target_at(
+        &self,
+        protocol: Protocol,
+        address: &TargetAddr,
+    ) -> Option<Arc<TargetState>> {
+        Some(Arc::clone(
+            &self
+                .targets
+                .load()
+                .as_ref()?
+                .used_at(protocol, address)?
+                .state,
+        ))
+    }
+
+    /// Records whether clients wait for this group, because no group of its service is Up.
+    pub(crate) fn set_awaited(&self, is_awaited: bool, now: Millis) {
+        if is_awaited {
+            self.awaited_until_ms.store(u64::MAX, Ordering::Relaxed);
+        } else {
+            self.awaited_until_ms.fetch_min(now.0, Ordering::Relaxed);
+        }
+    }
+
+    /// Returns the last time at which clients waited for this group, or `None` if they never did.
+    pub(crate) fn awaited_at(&self, now: Millis) -> Option<Millis> {
+        let until = self.awaited_until_ms.load(Ordering::Relaxed);
+        (until != 0).then_some(Millis(until).min(now))
     }
 
     pub(super) fn set_targets(&self, targets: Arc<Targets>) {

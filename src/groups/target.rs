@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use super::addresses::{AddressClaim, NameAddresses, in_common_order};
 use super::failures::LastFailure;
+use super::misses::Misses;
 use super::udp::UdpHistory;
 use crate::config::{GroupId, TargetAddr, UnixPath};
 use crate::net::address::Endpoint;
@@ -215,6 +216,7 @@ pub struct TargetState {
     failed_at_ms: AtomicU64,
     is_reported: AtomicBool,
     pub(super) failure: LastFailure,
+    pub(crate) misses: Misses,
     pub(crate) udp: UdpHistory,
     /// The addresses of the target's host name, shared by all ports of the group. `None` if the
     /// target has no host name.
@@ -236,6 +238,7 @@ impl TargetState {
             failed_at_ms: AtomicU64::new(0),
             is_reported: AtomicBool::new(false),
             failure: LastFailure::default(),
+            misses: Misses::default(),
             udp: UdpHistory::default(),
             name,
         }

@@ -204,6 +204,12 @@ impl Targets {
             .map(|it| (it.port(it.ports.first), &it.first))
     }
 
+    /// Returns the target with this protocol and address, unless no client has used its port of a range.
+    pub fn used_at(&self, protocol: Protocol, address: &TargetAddr) -> Option<&Target> {
+        let mut ranges = self.ranges.iter().filter(|it| it.protocol == protocol);
+        ranges.find_map(|it| it.used(it.ports.port_of(address)?))
+    }
+
     /// Returns the UDP target with this address, or else the first UDP target on the same host.
     pub fn udp_at(&self, address: &TargetAddr) -> Option<&Target> {
         let udp = || self.ranges.iter().filter(|it| it.protocol == Protocol::Udp);

@@ -64,7 +64,7 @@ reasons! {
     GroupFull = "group_full":
         "its group had no free slot within queue_timeout (groups.N.max_connections)",
     QueueFull = "queue_full":
-        "its group is full, and so is the group's queue (groups.N.max_connections)",
+        "it waited for a server, and another service needed its room (max_connections)",
     IdleTimeout = "idle_timeout": "no data for idle_timeout",
     HalfClosedTimeout = "half_closed_timeout":
         "one side had closed, and the other sent no data for half_closed_timeout",

@@ -1,12 +1,12 @@
 //! Logs each change of a group's status once, and starts the timers that depend on the status.
 
-use std::collections::HashMap;
 use std::collections::hash_map::Entry;
+use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex};
 
 use log::Level;
 
-use crate::config::GroupId;
+use crate::config::{GroupId, ServiceId, ServiceSettings};
 use crate::groups::state::{self, Reviewer};
 use crate::groups::{Group, Status, StickId};
 use crate::util::event_log::{EventKind, EventLog};
@@ -23,6 +23,8 @@ pub struct Statuses {
     /// The last logged status of each group. The key is the stick id, which stays the same when a
     /// reload renumbers the groups.
     logged: Mutex<HashMap<StickId, Status>>,
+    /// The services in which no group is Up.
+    outages: Mutex<HashSet<ServiceId>>,
 }
 
 /// The log target of all log lines about group statuses, whichever module writes them.
@@ -38,6 +40,7 @@ impl Statuses {
             shared,
             event_log,
             logged: Mutex::default(),
+            outages: Mutex::default(),
         }
     }
 
@@ -51,7 +54,9 @@ impl Statuses {
         let Some(group) = generation.groups.get(id) else {
             return;
         };
-        if !self.update(&mut self.logged.locked(), group, Some(cause), false) {
+        let mut logged = self.logged.locked();
+        self.note_outage(&generation, &group.settings.service);
+        if !self.update(&mut logged, group, Some(cause), false) {
             log::log!(target: TARGET, level, "{} stays {}: {cause}", group.title(), group.status());
         }
     }
@@ -69,6 +74,9 @@ impl Statuses {
         for group in generation.groups.iter() {
             self.update(&mut logged, group, None, is_start);
         }
+        for service in &generation.config.services {
+            self.note_outage(generation, service);
+        }
     }
 
     /// Records the groups' current statuses without logging them. This is for an upgrade, in which
@@ -78,6 +86,31 @@ impl Statuses {
         for group in generation.groups.iter() {
             group.counters.note_status(group.status(), now);
             logged.insert(group.stick_id, group.status());
+        }
+        for service in &generation.config.services {
+            self.note_outage(generation, service);
+        }
+    }
+
+    /// Tells the health checks whether the service has no group that is Up, so that one pass brings a
+    /// group back. `key = "everybody"` keeps its `rise`, as the first group back gets all clients.
+    fn note_outage(&self, generation: &Generation, service: &ServiceSettings) {
+        let (groups, now) = (
+            || generation.groups.of_service(service.id),
+            self.shared.clock.now(),
+        );
+        let is_outage = !service.client_key(self.shared.key_type).is_everybody()
+            && groups().all(|it| it.status() != Status::Up);
+        let mut outages = self.outages.locked();
+        if is_outage {
+            outages.insert(service.id);
+        } else if !outages.remove(&service.id) {
+            return;
+        }
+        for group in groups() {
+            group
+                .health
+                .set_awaited(is_outage && group.intended_status() == Status::Up, now);
         }
     }
 

@@ -439,7 +439,9 @@ impl World {
                 ..
             } if probe.is_silent => host.node.abandoned(answer.stick, now),
             Connection::Open { answer, visit, .. } => {
-                host.node.closed(answer.stick, now);
+                if !(self.odds.hangs_up && answer.created && host.node.hung_up(answer.stick, now)) {
+                    host.node.closed(answer.stick, now);
+                }
                 // If the node is cut off, record that moment as the end, because the cluster has
                 // seen none of the node's activity since.
                 self.history

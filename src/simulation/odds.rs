@@ -51,6 +51,8 @@ pub struct Odds {
     pub connect_fails_percent: u64,
     /// The percentage of clients that disconnect before the proxy has connected to their server.
     pub leaves_percent: u64,
+    /// Whether first connections end with a hang-up, which releases their sticks.
+    pub hangs_up: bool,
     pub lost_answer_percent: u64,
     /// The percentage of connections that must wait because their group is at `max_connections`.
     /// Some wait for longer than `expiration`.
@@ -94,6 +96,7 @@ pub const STORMY: Odds = Odds {
     discover: 0,
     connect_fails_percent: 8,
     leaves_percent: 8,
+    hangs_up: false,
     lost_answer_percent: 2,
     queues_percent: 15,
     udp_percent: 0,

@@ -154,7 +154,10 @@ impl World {
             now,
             rng: Rng::new(seed),
             history: History::new(
-                odds.room > 0 || odds.dies > 0 || odds.expiration * 1_000 != EXPIRATION_MS,
+                odds.room > 0
+                    || odds.dies > 0
+                    || odds.hangs_up
+                    || odds.expiration * 1_000 != EXPIRATION_MS,
             ),
             odds,
             hosts: (0..nodes).map(host).collect(),

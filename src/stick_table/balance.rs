@@ -10,7 +10,7 @@ use crate::net::address::Port;
 use crate::util::clock::Millis;
 use crate::util::locks::Lock;
 
-use super::candidates::{candidates_for, lineup_for};
+use super::candidates::{candidates_for, doubt, lineup_for};
 use super::key::KeyRef;
 use super::{RouteRequest, rendezvous};
 
@@ -60,14 +60,12 @@ impl<'g> Choice<'g, '_> {
     }
 
     /// Returns whether `group` can take the client now: it is below its `max_connections`, was not
-    /// tried yet, serves the port, and has not just failed a connect.
+    /// tried yet, serves the port, and has not just failed clients.
     fn accepts(&self, group: &Group) -> bool {
         group.counters.slots.has_room()
             && !self.tried.contains(&group.stick_id)
             && group.serves(self.port)
-            && group
-                .failure_at(self.port)
-                .is_none_or(|it| it.is_due(self.now))
+            && doubt(group, self.port, self.key, self.now).is_none()
     }
 }
 

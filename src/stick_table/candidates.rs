@@ -7,6 +7,7 @@
 //! 2. Its `clients` setting matches the client most closely.
 //! 3. It has passed its health checks at least once, unless no group has.
 //! 4. It has the lowest `backup` rank among the groups that have not just failed.
+//! 5. It neither hangs up nor has another port that fails, unless all remaining groups do.
 //!
 //! `balance` then chooses among the remaining groups.
 
@@ -16,8 +17,9 @@ use std::sync::Arc;
 use arc_swap::Guard;
 
 use super::key::{ClientIp, KeyRef};
+use super::key_hash;
 use crate::config::{BackupRank, Closeness};
-use crate::groups::{FirstCheck, Group, Groups, Lineup, Pool, Status, StickId};
+use crate::groups::{Doubt, FirstCheck, Group, Groups, Lineup, Pool, Status, StickId};
 use crate::net::address::Port;
 use crate::util::clock::Millis;
 
@@ -47,14 +49,27 @@ pub(crate) fn candidates_for<'g>(
             // Move on to the next backup rank only if every group of this rank has failed. A group
             // that was tried without a failure is merely full, and backups take no overflow.
             allows_backup &= failure.is_some() && failed_connect_allows_backup(group, key);
-            match failure {
+            match doubt(group, port, key, now) {
                 _ if is_tried(group) => {}
-                Some(failure) if !failure.is_due(now) => failed.push(group),
-                _ => working.push(group),
+                Some(Doubt::Failed) => failed.push(group),
+                doubt => working.push((doubt, group)),
             }
         }
-        if !working.is_empty() {
-            return working;
+        if let Some(least) = working.iter().map(|it| it.0).min() {
+            // A group that fails only on another port takes the overflow of full groups.
+            let has_room = working
+                .iter()
+                .any(|(doubt, it)| doubt.is_none() && it.counters.slots.has_room());
+            let most = if has_room {
+                None
+            } else {
+                least.max(Some(Doubt::OtherPort))
+            };
+            return working
+                .into_iter()
+                .filter(|it| it.0 <= most)
+                .map(|it| it.1)
+                .collect();
         }
         if last_resort.is_empty() {
             last_resort = failed;
@@ -66,11 +81,18 @@ pub(crate) fn candidates_for<'g>(
     last_resort
 }
 
+/// Returns why this new client should prefer other groups to `group`. With `key = "everybody"`, only
+/// a failed connect changes the order of the groups.
+pub(super) fn doubt(group: &Group, port: Port, key: KeyRef<'_>, now: Millis) -> Option<Doubt> {
+    let doubt = group.doubt(port, || key_hash(key), now);
+    doubt.filter(|&it| it == Doubt::Failed || !key.ip.is_everybody())
+}
+
 /// Returns the pool of groups whose `clients` setting best matches this client, and the pool's
 /// cached list of groups that take new clients. Returns `None` if no single pool applies.
 ///
 /// This is a fast path for [`candidates_for`]. The caller must still skip groups that do not serve
-/// the port, were already tried, or have just failed a connect. If no group is left, it must fall
+/// the port, were already tried, or are in [`doubt`]. If no group is left, it must fall
 /// back on `candidates_for`.
 pub(super) fn lineup_for<'g>(
     groups: &'g Groups,

@@ -50,6 +50,7 @@ pub use listing::{AddressFilter, Cursor, PageLimits, TableReader};
 pub(crate) use open::Permit;
 pub use open::{GroupPast, Position, Silence, Standing};
 pub(crate) use reasons::{exclusions, why_no_group};
+pub(crate) use rendezvous::key_hash;
 pub use route::{Client, EntryRef, Refusal, RouteRequest, Stale, Ticket, UsedEntry};
 pub(crate) use service_key::KeyParts;
 pub(crate) use shares::evictable;

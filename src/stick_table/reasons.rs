@@ -67,7 +67,11 @@ pub(crate) fn exclusions<'g>(
         (_, Some(failure)) if Some(group.backup_rank()) <= rank => {
             format!("has just failed a connect: {}", failure.error)
         }
-        _ => "is a backup".to_owned(),
+        _ if Some(group.backup_rank()) > rank => "is a backup".to_owned(),
+        _ => match group.other_failing_port(port, now) {
+            Some(other) => format!("fails the clients of port {other}"),
+            None => "has closed connections without a byte".to_owned(),
+        },
     };
     let mut out = Vec::from_iter(
         groups

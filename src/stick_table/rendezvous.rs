@@ -16,7 +16,7 @@ use crate::util::split_mix::mix;
 use super::key::KeyRef;
 
 /// Returns a hash of the key that is the same in every process.
-pub(super) fn key_hash(key: KeyRef<'_>) -> u64 {
+pub(crate) fn key_hash(key: KeyRef<'_>) -> u64 {
     let mut hash = fnv1a(0xcbf2_9ce4_8422_2325, &key.ip.octets());
     if let Some(slice) = key.slice {
         // Flip a bit first, so that an empty slice hashes differently from no slice.

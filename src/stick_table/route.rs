@@ -209,8 +209,8 @@ pub(crate) trait StickTable: Send + Sync {
     ) -> Route;
 
     /// Reports that the assigned group cannot serve this connection although its server works.
-    /// Either the group stays full while another has room, or it cannot be reached from the
-    /// client's address (`transparent`).
+    /// The group stays full while another has room, no local port is left towards it, or it cannot be
+    /// reached from the client's address (`transparent`).
     ///
     /// Works like [`StickTable::connect_failed`], except that a client that already had a stick
     /// always keeps its group.
@@ -235,6 +235,13 @@ pub(crate) trait StickTable: Send + Sync {
     /// table.
     fn closed_empty(&self, entry: EntryRef, now: Millis) {
         self.closed(entry, now);
+    }
+
+    /// Reports that the server has hung up on the established connection for which the stick was made.
+    /// Removes the stick, unless another connection uses it. Returns `true` if this connection no
+    /// longer counts for the stick, and so must report nothing further.
+    fn hung_up(&self, _entry: EntryRef, _now: Millis) -> bool {
+        false
     }
 
     /// Records that a connection of the client moved data at time `at`. Returns the latest such

@@ -141,6 +141,10 @@ impl StickTable for Sticks {
         self.of(entry).inspect(|it| it.closed_empty(entry, now));
     }
 
+    fn hung_up(&self, entry: EntryRef, now: Millis) -> bool {
+        self.of(entry).is_some_and(|it| it.hung_up(entry, now))
+    }
+
     fn share_activity(&self, entry: EntryRef, at: Millis) -> Millis {
         self.of(entry).map_or(at, |it| it.share_activity(entry, at))
     }

@@ -16,8 +16,6 @@ const PORT: u16 = 5280;
 fn many() -> u32 {
     support::scaled(1_000, 10_000)
 }
-/// The size of a group's queue.
-const MAX_QUEUED: u32 = 1_024;
 
 /// Group 0 with a limit.
 fn bounded(fleet: &Fleet, max: u32) -> Settings {
@@ -380,29 +378,6 @@ fn a_crowd_is_served_through_few_slots_and_every_slot_is_released() {
     drop(all);
     assert_eq!(client::read_line(&waits).unwrap(), "g0");
     drop(waits);
-    eventually_taken(&proxy, 0);
-}
-
-#[test]
-fn a_client_is_reset_if_the_queue_is_full() {
-    let fleet = Fleet::new(1);
-    let proxy = Proxy::start(&bounded(&fleet, 1).set("queue_timeout", 60));
-    let stays = held(&fleet, 0);
-    let mut queue: Vec<_> = (0..MAX_QUEUED).map(|_| waiting(&fleet, 1)).collect();
-    eventually_queued(&proxy, u64::from(MAX_QUEUED));
-    client::expect_reset(fleet.block.client(2), fleet.listener(PORT));
-    let session = proxy.log.wait_session("the one too many", |_| true);
-    assert_eq!(session.end, "queue_full");
-    proxy.expect_explained("queue_full");
-    eventually_warned(&proxy);
-    client::reset(queue.pop().unwrap());
-    eventually_queued(&proxy, u64::from(MAX_QUEUED) - 1);
-    queue.push(waiting(&fleet, 2));
-    eventually_queued(&proxy, u64::from(MAX_QUEUED));
-    client::exchange(&stays, b"still here").unwrap();
-    queue.into_iter().for_each(client::reset);
-    eventually_queued(&proxy, 0);
-    drop(stays);
     eventually_taken(&proxy, 0);
 }
 

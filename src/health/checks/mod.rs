@@ -28,7 +28,7 @@ use std::time::Duration;
 
 use log::Level;
 
-use crate::config::{FallAction, GroupId, HealthCheck, TargetAddr};
+use crate::config::{FallAction, GroupId, HealthCheck, Protocol, Step, TargetAddr};
 use crate::groups::{FailedChecks, FirstCheck, SharedStatus, Status, StickId, TargetState};
 use crate::util::clock::Millis;
 
@@ -42,6 +42,10 @@ use super::streak::{CheckState, Streak};
 use falls::{LastRuns, Watch};
 pub use handover::HandedChecks;
 pub(crate) use shared::{SharedChecks, Writer};
+
+/// After an outage of a whole service, one pass brings the other groups back for three intervals of
+/// their checks, but at least for this time.
+const MIN_RETURN_GRACE: Duration = Duration::from_secs(5);
 
 /// A callback that runs after a target or check has changed its state and the group's status has
 /// been updated. Its arguments are the group, the reason for the change, and the log level.
@@ -148,6 +152,8 @@ pub(crate) struct CheckedTarget {
     unreachable_since: Option<Millis>,
     /// The start time of the last run that passed.
     passed_at: Millis,
+    /// When the target last changed between passing and failing in this process.
+    changed_at: Millis,
     /// Details of the current series of failed runs, or `None` if the last run did not fail.
     failed: Option<FailedChecks>,
     last_runs: LastRuns,
@@ -230,12 +236,24 @@ impl Checks {
             self.durations.note(&check.definition, took);
         }
         let passed = *outcome == Outcome::Passed;
-        let state = target.streak.note(passed, &check.definition)?;
+        target.share_result(passed, &check.definition, &group.status, now);
+        let counted = target.streak.note(passed, &check.definition);
+        if counted.is_none() {
+            if !passed || !target.may_rise_at_once(&check.definition, &group.status, now) {
+                return None;
+            }
+            target.streak = Streak::new(CheckState::Passing);
+        }
+        target.changed_at = now;
+        let state = target.streak.state;
         let title = target.title(&check.definition);
         target.reason = match outcome {
             Outcome::Failed(why) => {
                 let times = times_in_a_row(check.definition.fall);
                 format!("{title} has failed {times}: {why}")
+            }
+            _ if counted.is_none() => {
+                format!("{title} has passed, and no group of the service was Up")
             }
             _ => format!(
                 "{title} has passed {}",
@@ -456,6 +474,32 @@ impl Check {
 }
 
 impl CheckedTarget {
+    /// Returns whether one pass ends the target's failure, because no group of its service is Up. That
+    /// also holds shortly afterwards: otherwise the first server back would get all clients.
+    fn may_rise_at_once(&self, check: &HealthCheck, group: &SharedStatus, now: Millis) -> bool {
+        let grace = (check.interval * 3).max(MIN_RETURN_GRACE);
+        self.streak.state == CheckState::Failing
+            && check.fall_action != FallAction::Up
+            && group
+                .awaited_at(now)
+                .is_some_and(|at| self.changed_at <= at && now < at + grace)
+    }
+
+    /// Passes a result on to the proxy, which weighs it against the failures that clients meet. A UDP
+    /// check that expects no answer proves nothing.
+    fn share_result(&self, passed: bool, check: &HealthCheck, group: &SharedStatus, now: Millis) {
+        let is_udp = self.probe.protocol == Protocol::Udp;
+        if (!is_udp || check.steps.iter().any(|it| matches!(it, Step::Expect(_))))
+            && let Some(target) = group.target_at(self.probe.protocol, &self.target)
+        {
+            target.note_check(
+                passed,
+                is_udp.then(|| check.interval * 2 + check.timeout),
+                now,
+            );
+        }
+    }
+
     fn covers(&self, configured: &TargetAddr) -> bool {
         self.serves
             .iter()

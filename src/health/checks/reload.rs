@@ -135,6 +135,7 @@ impl Checks {
             addresses: known.and_then(|known| known.addresses.clone()),
             unreachable_since: known.and_then(|known| known.unreachable_since),
             passed_at: known.map_or_else(Default::default, |known| known.passed_at),
+            changed_at: known.map_or_else(Default::default, |known| known.changed_at),
             failed: known.and_then(|known| known.failed),
             last_runs: known
                 .map(|known| known.last_runs.clone())

@@ -1,9 +1,9 @@
 //! Decides what follows a failed connect. The options, in order:
 //!
 //! 1. Try the target's next address ([`Attempt::after_failure`]).
-//! 2. Move to another group, if the target is at fault ([`Attempt::blame`]) and the stick table
+//! 2. Move to another group, if that can help ([`Attempt::blame`]) and the stick table
 //!    allows the move.
-//! 3. Retry the same group later, if the stick table does not allow the move ([`Retry::next_try`]).
+//! 3. Retry later, if the client gets no other group ([`Retry::next_try`]).
 //! 4. End the session.
 
 use std::net::{IpAddr, SocketAddr};
@@ -68,8 +68,8 @@ pub enum Affinity {
     Released(IpAddr),
 }
 
-/// The state of repeated connects to a server that does not accept them, for a client that may not
-/// move to another group.
+/// The state of repeated connects to a server that does not accept them, for a client that gets no
+/// other group.
 #[derive(Clone, Copy, Debug)]
 pub struct Retry {
     /// The group whose server did not accept the latest connect.
@@ -108,8 +108,8 @@ pub enum NextAddress {
     Probe(SocketAddr),
 }
 
-/// The cause when no address of a target has accepted a connect. Only `Target` and `ClientAddress`
-/// justify moving the client to another group.
+/// The cause when no address of a target has accepted a connect. Only `Target` can move a known
+/// client to another group. `ClientAddress` and `NoPort` move new clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Blame {
     Target(Errno, End),
@@ -257,7 +257,7 @@ impl Retry {
         // Leave the last retry at least as much time before the deadline as the shortest pause.
         let (least, most) = RETRY_PAUSE;
         let left = self.until.since(now).saturating_sub(least);
-        if end == End::NotTransparent || left < least {
+        if matches!(end, End::NotTransparent | End::NoPort) || left < least {
             return None;
         }
         let spread_ms = spread_by.map_or(0, |by| mix(now.0 ^ u64::from(by)) % RETRY_SPREAD_MS);

@@ -24,6 +24,7 @@ use crate::proxy::sockets::connector::{self, Progress, Source, Started};
 use crate::proxy::sockets::stream::{Stream, Watch};
 use crate::proxy::upstream::Upstream;
 use crate::proxy::worker::Context;
+use crate::stick_table::key_hash;
 use crate::stick_table::route::{Assignment, StickTable};
 use crate::util::clock::Millis;
 
@@ -114,6 +115,8 @@ impl<T: Transport> Session<T> {
         let upstream = upstream.filter(|upstream| upstream.target.has_endpoint());
         let upstream = upstream.ok_or(End::NoTarget)?;
         upstream.group.note_try(upstream.target, cx.now);
+        let misses = &upstream.target.state.misses;
+        misses.note_try(|| key_hash(self.key()), cx.now);
         let deadline = match &self.retry {
             Some(retry) if retry.group == upstream.group.stick_id => retry.until,
             _ => cx.now + self.config().connect_timeout,

@@ -152,6 +152,10 @@ impl<T: Transport> Session<T> {
                     return Ok(());
                 }
                 Self::log_no_port(cx, self.client_address.ip(), upstream, endpoint, source);
+                // TCP has separate local ports for each server, but UDP does not.
+                if !T::IS_UDP && self.change_group(cx, End::NoPort)? {
+                    return Ok(());
+                }
                 Err(End::NoPort)
             }
             Blame::ClientAddress => {
@@ -276,8 +280,8 @@ impl<T: Transport> Session<T> {
 
 /// Methods that move a session to another group, or retry the same group.
 impl<T: Transport> Session<T> {
-    /// Requests another group from the stick table. If the client must keep its group, schedules a
-    /// retry of that group instead. Returns false if neither is possible, so the session must end
+    /// Requests another group from the stick table. If the client gets none, schedules a
+    /// retry instead. Returns false if neither is possible, so the session must end
     /// with the reason `end`.
     fn change_group(&mut self, cx: &mut Context, end: End) -> Step<bool> {
         self.target = None;
@@ -285,9 +289,8 @@ impl<T: Transport> Session<T> {
             attempt.end = end;
         }
         let failed = self.assignment.take().ok_or(end)?;
-        let has_to_stay = !cx.shared.sticks.is_movable(failed);
         let moved = self.ask_for_another(cx, failed, end);
-        Ok(self.follow_move(cx, moved)? || (has_to_stay && self.pause_before_retry(cx)?))
+        Ok(self.follow_move(cx, moved)? || self.pause_before_retry(cx)?)
     }
 
     /// Requests another group for a session whose server appears dead, although no connect has
@@ -311,7 +314,7 @@ impl<T: Transport> Session<T> {
         let slot = self.slot.take();
         let (sticks, request) = (&cx.shared.sticks, self.request(cx));
         let moved = match end {
-            End::NotTransparent => sticks.cannot_serve(&request, failed, &self.tried),
+            End::NotTransparent | End::NoPort => sticks.cannot_serve(&request, failed, &self.tried),
             _ => sticks.connect_failed(&request, failed, &self.tried),
         };
         self.slot = slot;
@@ -366,6 +369,9 @@ impl<T: Transport> Session<T> {
         let (Some(attempt), Some(&group)) = (&self.attempt, self.tried.last()) else {
             return Ok(false);
         };
+        if !self.transport.may_retry() {
+            return Ok(false);
+        }
         let retry = Retry::after(self.retry.as_deref(), group, attempt, cx.now);
         let spread_by = T::IS_UDP.then(|| self.client_address.port());
         let Some(at) = retry.next_try(attempt.end, spread_by, cx.now) else {

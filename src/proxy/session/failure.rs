@@ -4,10 +4,10 @@ use std::time::{Duration, SystemTime};
 
 use super::{Session, State, Transport};
 use crate::config::canonical;
-use crate::groups::Group;
+use crate::groups::{Group, Miss};
 use crate::proxy::worker::Context;
 use crate::proxy::{End, FailedSession};
-use crate::stick_table::KeyParts;
+use crate::stick_table::{KeyParts, key_hash};
 
 /// The minimum time that a client must have waited before its leaving is recorded as a failure.
 /// Most clients that leave sooner are only testing the port.
@@ -71,6 +71,15 @@ impl<T: Transport> Session<T> {
             _ => end.explanation(),
         };
         Some(cause.to_owned())
+    }
+
+    /// Describes that the server has just hung up on this session, or has not answered it.
+    pub(super) fn miss(&self, cx: &Context) -> Miss {
+        Miss {
+            client: self.client_ip().ip(),
+            key: key_hash(self.key()),
+            at: cx.now,
+        }
     }
 
     fn own_group(&self) -> Option<&Group> {

@@ -213,7 +213,7 @@ impl<T: HandedTransport> Session<T> {
             State::Queued { since, deadline } => Stage::Queued {
                 since,
                 deadline,
-                place: group.and_then(|it| it.counters.slots.place_of(self.waiter(cx))),
+                place: group.and_then(|it| it.counters.slots.number_of(self.waiter(cx))),
             },
             State::Connecting { .. } | State::Paused { .. } => Stage::Connect,
             State::Own(ref own) => T::handed_stage(self, own),

@@ -108,6 +108,10 @@ pub trait Transport: Sized {
     fn await_port(_session: &mut Session<Self>, _cx: &mut Context) -> Step<bool> {
         Ok(false)
     }
+    /// Returns whether the session may wait for a server that refuses it.
+    fn may_retry(&self) -> bool {
+        true
+    }
     /// Called when the stick table has chosen `group`, before the session starts to use that group.
     fn assigned(_session: &mut Session<Self>, _cx: &mut Context, _group: StickId) {}
     /// Returns the time at which the target was connected, or `None` if it is not connected.
@@ -187,8 +191,8 @@ enum AfterPause {
     Connect,
     /// Connect to the Unix socket again. Its backlog has been full since `since`.
     ConnectUnix { since: Instant },
-    /// Query the stick table again and retry. The connect to the server failed, but the client may
-    /// not move to another group.
+    /// Query the stick table again and retry. The connect to the server failed, and the client has got
+    /// no other group.
     Route,
     /// Query the stick table again. The session has waited for the first results of the health
     /// checks, or for its client to move back to a better group (`failback`).

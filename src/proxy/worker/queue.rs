@@ -9,6 +9,9 @@ use crate::util::clock::Millis;
 /// How often queued sessions of new clients check whether another group is below its
 /// `max_connections`.
 const LOOK_FOR_ROOM: Duration = Duration::from_millis(100);
+/// The least time between two such checks for each queued session. It keeps a very long queue from
+/// occupying the worker.
+const LOOK_PER_SESSION: Duration = Duration::from_micros(20);
 
 #[derive(Default)]
 pub struct Queue {
@@ -55,7 +58,8 @@ impl Queue {
     pub(super) fn take_room_check(&mut self, now: Millis) -> bool {
         let is_due = self.next_look.take_if(|at| *at <= now).is_some() && !self.sessions.is_empty();
         if is_due {
-            self.next_look = Some(now + LOOK_FOR_ROOM);
+            let for_all = LOOK_PER_SESSION * self.sessions.len() as u32;
+            self.next_look = Some(now + LOOK_FOR_ROOM.max(for_all));
         }
         is_due
     }

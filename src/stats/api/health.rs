@@ -11,7 +11,7 @@ use utoipa::ToSchema;
 use super::raft::Raft;
 use super::{Statistics, cluster_health};
 use crate::config;
-use crate::groups::{Group, MAX_QUEUED, Status};
+use crate::groups::{FAILURE_LASTS, Group, Status};
 use crate::proxy::End;
 use crate::proxy::generation::Generation;
 use crate::proxy::service::Service;
@@ -32,8 +32,7 @@ const MAX_LINES: usize = 20;
 /// The health page warns that the stick table is nearly full when it reaches this percentage of
 /// `stick_table_max_entries`.
 const NEARLY_FULL_PERCENT: u64 = 95;
-/// How long a past event, such as a failed connect or a lost log line, remains a warning on the
-/// health page.
+/// How long a past event, such as a lost log line, remains a warning on the health page.
 const RECENT: Duration = Duration::from_secs(60);
 
 /// Reports whether this node is healthy
@@ -271,23 +270,24 @@ fn groups_not_up(generation: &Generation) -> Vec<String> {
 }
 
 /// Returns whether the group's server is failing. That is the case if it fails its health checks,
-/// has failed a check with `rise = "manual"` and was not enabled since, or has a target whose last
-/// connect failed within `RECENT`.
+/// has failed a check with `rise = "manual"` and was not enabled since, or has a target that has
+/// recently failed clients.
 pub(super) fn is_failing(group: &Group, now: Millis) -> bool {
     group.state().fails_checks
         || group.state().is_held
+        || group.hanging_up(now).next().is_some()
         || group
             .failed_targets()
-            .any(|(.., it)| now.since(it.at) < RECENT)
+            .any(|(.., it)| now.since(it.at) < FAILURE_LASTS)
 }
 
 /// Returns a warning for each group with a target that has recently refused a connect or let it
-/// time out, and has accepted no connection since.
+/// time out, and has accepted no connection since. Another warning names a target that hangs up.
 fn failed_targets(generation: &Generation, now: Millis) -> Vec<String> {
     let line = |group: &Group| {
         let mut recent = group
             .failed_targets()
-            .filter(|(.., it)| now.since(it.at) < RECENT);
+            .filter(|(.., it)| now.since(it.at) < FAILURE_LASTS);
         let (port, target, failure) = recent.next()?;
         let (title, target) = (group.title(), &target.configured);
         let what = if failure.is_silence() {
@@ -304,8 +304,20 @@ fn failed_targets(generation: &Generation, now: Millis) -> Vec<String> {
             failure.error
         ))
     };
+    let hang_up = |group: &Group| {
+        let (port, target) = group.hanging_up(now).next()?;
+        Some(format!(
+            "{}: {} hangs up on the clients of port {port}: it closes their connections without a byte",
+            group.title(),
+            target.configured
+        ))
+    };
     limited(
-        generation.groups.iter().filter_map(line),
+        generation
+            .groups
+            .iter()
+            .flat_map(|it| [line(it), hang_up(it)])
+            .flatten(),
         |line| line,
         "groups fail their clients",
     )
@@ -393,10 +405,7 @@ fn full_groups(generation: &Generation) -> Vec<String> {
     let line = |group: &Group| {
         let (title, max) = (group.title(), group.max_connections.unwrap_or(0));
         let queued = group.counters.slots.queued();
-        format!(
-            "{title} is full (max_connections = {max}); waiting connections: {queued} of at most \
-             {MAX_QUEUED}"
-        )
+        format!("{title} is full (max_connections = {max}); waiting connections: {queued}")
     };
     let full = generation.groups.iter().filter(has_waiting);
     limited(full, line, "groups are full")

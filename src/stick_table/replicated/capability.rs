@@ -53,6 +53,8 @@ pub(crate) enum Capability {
     /// A node without a leader chooses a client's group by hashing each group's stick id. Older
     /// versions hash the group numbers from the configuration.
     HashedStickIds,
+    /// A stick is removed after a hang-up on its first connection (`Op::HungUp`).
+    HangUps,
 }
 
 impl Capability {
@@ -74,6 +76,7 @@ impl Capability {
             | Self::Shares
             | Self::Imports
             | Self::HashedStickIds => 4,
+            Self::HangUps => 5,
         }
     }
 

@@ -108,6 +108,7 @@ layouts! { Compact:
         38: [key, version, to] => (Op::FailOver { key, version, to }),
         39: [key, group, is_repeated, left_ms] =>
             (Op::Import { stick: ImportedStick { key, group, left_ms }, is_repeated }),
+        40: [key, version] => (Op::HungUp { key, version }),
     };
     struct Claim {
         key, group, visits, idle_ms: Maybe<Self>, first_unseen, majority_since: Maybe<Self>

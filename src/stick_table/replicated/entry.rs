@@ -48,6 +48,9 @@ pub(in crate::stick_table) enum EntryState {
     /// An operator has moved the client to this group with `sticks move --close`. New connections
     /// wait until all nodes have closed the client's connections to other groups.
     Arriving,
+    /// The server has hung up on the stick's first connection. The stick is removed if no node reports
+    /// connections of the client.
+    Dropping,
 }
 
 /// One stick of the replicated table, or an unused storage slot.
@@ -165,6 +168,7 @@ impl Entry {
                 | EntryState::Leaving
                 | EntryState::Placing
                 | EntryState::Arriving
+                | EntryState::Dropping
         )
     }
 
@@ -244,10 +248,10 @@ impl Entry {
         }
     }
 
-    /// Cancels a pending eviction of the stick. Idle checks for other reasons, such as a dead
-    /// server, continue.
+    /// Cancels a pending eviction of the stick, or its removal after a hang-up. Idle checks for other
+    /// reasons, such as a dead server, continue.
     fn cancel_eviction(&mut self) {
-        if self.state == EntryState::Evicting {
+        if matches!(self.state, EntryState::Evicting | EntryState::Dropping) {
             self.cancel_idle_check();
         }
     }

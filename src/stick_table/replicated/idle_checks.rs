@@ -145,6 +145,7 @@ impl TableState {
         if !sender.is_current {
             return Outcome::Stale;
         }
+        let before = member.checked;
         member.checked = member.checked.max(upto.min(now.index.previous()));
         let checked = member.checked;
         self.entries
@@ -152,7 +153,26 @@ impl TableState {
             .idle_checks
             .checked(sender.node, checked);
         self.update_lagging(now.time);
+        self.remove_dropped(before);
         Outcome::Done
+    }
+
+    /// Removes the sticks in the state `Dropping` whose idle checks began after the log index `after`,
+    /// and are complete.
+    fn remove_dropped(&mut self, after: Index) {
+        let marked = self.entries.replica.idle_checks.0.locked();
+        let later = marked.entries.range((after.next(), 0)..);
+        let complete = later.take_while(|((at, _), _)| self.is_idle_check_complete(*at));
+        let keys = Vec::from_iter(complete.map(|(_, (key, _))| key.clone()));
+        drop(marked);
+        for key in keys {
+            self.with_entry(&key, |state, shard, at, slot| {
+                if shard.entry(slot).state == EntryState::Dropping {
+                    state.entries.remove(shard, at, slot);
+                }
+                Outcome::Done
+            });
+        }
     }
 
     /// Advances `lagging.overdue`, so that idle checks stop waiting for nodes that have not

@@ -21,7 +21,7 @@ pub(crate) use crate::config::StickTableFull;
 /// The newest command version that this build supports. Each node announces it to its peers.
 /// Commands are proposed in the newest version that all members support, which
 /// [`Replica::version`](super::Replica::version) returns.
-pub const VERSION: u16 = 4;
+pub const VERSION: u16 = 5;
 
 /// A group id that matches no group, for the `number` field of [`Op::Order`]. With this id, an
 /// order to enable a group does not override the status in any member's configuration.
@@ -64,6 +64,13 @@ pub(crate) enum Op {
     /// Reports that all of this node's connection attempts with a new stick have ended without
     /// success. The stick is removed, unless another node also uses it.
     GiveUp {
+        key: Key,
+        /// The version that the stick must still have.
+        version: Index,
+    },
+    /// Reports that the server has hung up on a stick's first connection, which was its only one on
+    /// this node. The stick is removed once no other node has reported a connection.
+    HungUp {
         key: Key,
         /// The version that the stick must still have.
         version: Index,
@@ -382,6 +389,7 @@ impl Op {
                 Capability::UnansweredClients
             }
             Op::Exchanged { .. } => Capability::Exchanges,
+            Op::HungUp { .. } => Capability::HangUps,
             Op::Starting(_) => Capability::Starts,
             Op::Import { .. } => Capability::Imports,
             Op::FailOver { .. } => Capability::Failovers,
@@ -426,6 +434,7 @@ impl Op {
                     number: NO_GROUP,
                 })
             }
+            Op::HungUp { key, version } => Some(Op::GiveUp { key, version }),
             Op::Claim(claim) => Some(Op::Assign {
                 client: ClientKey::Key(claim.key),
                 group: Some(claim.group),
@@ -458,6 +467,7 @@ impl Op {
             },
             Op::Move { key, .. }
             | Op::GiveUp { key, .. }
+            | Op::HungUp { key, .. }
             | Op::Hold { key, .. }
             | Op::Renew { key, .. }
             | Op::RenewUnanswered { key, .. }

@@ -593,6 +593,16 @@ impl StickTable for Table {
         }
     }
 
+    fn hung_up(&self, entry: EntryRef, _: Millis) -> bool {
+        let Some(mut shard) = self.shard_of(entry) else {
+            return false;
+        };
+        let is_only_user =
+            |&slot: &u32| (shard.store[slot].open, shard.store[slot].connecting) == (1, 0);
+        let slot = shard.current(entry).filter(is_only_user);
+        slot.map(|slot| self.discard(&mut shard, slot)).is_some()
+    }
+
     fn closed(&self, entry: EntryRef, now: Millis) {
         self.close(entry, true, now);
     }

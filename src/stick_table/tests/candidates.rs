@@ -7,10 +7,10 @@ use std::sync::Arc;
 use rustix::io::Errno;
 
 use crate::config::{GroupId, valid};
-use crate::groups::{Group, GroupRegistry, SharedStatus, Status, StickId};
+use crate::groups::{Group, GroupRegistry, Miss, SharedStatus, Status, StickId};
 use crate::net::address::Port;
 use crate::proxy::generation::Generation;
-use crate::stick_table::{ClientIp, KeyRef, candidates_for, is_outranked};
+use crate::stick_table::{ClientIp, KeyRef, candidates_for, is_outranked, key_hash};
 use crate::util::clock::Millis;
 
 pub(super) const PORT: Port = Port::Tcp(21);
@@ -178,4 +178,70 @@ fn everybody_takes_named_groups_in_the_order_of_their_tables() {
         String::from_iter(groups.iter().map(|it| it.handle())),
         "zbya"
     );
+}
+
+fn miss(address: &str, second: u64) -> Miss {
+    Miss {
+        client: address.parse().unwrap(),
+        key: key_hash(client(address, None)),
+        at: at(second),
+    }
+}
+
+#[test]
+fn a_client_whose_secret_has_become_wrong_blames_its_server_only_once() {
+    let file = File::new("udp_ports = 21", &["", "backup = true"]);
+    let (group, port, wrong, good) = (file.group(0), Port::Udp(21), "10.8.0.1", "10.8.0.2");
+    let target = group.targets.get(port).unwrap();
+    let gets = |address, second| file.for_key(client(address, None), port, &[], second);
+    target.state.misses.note_answer(wrong.parse().unwrap());
+    for second in 100..110 {
+        group.note_silence(port, miss(wrong, second), at(second));
+        assert_eq!(gets(good, second), [1]);
+    }
+    assert_eq!([gets(wrong, 110), gets(good, 110)], [[1], [0]]);
+    group.note_success(target, at(110));
+    target.state.misses.note_answer(good.parse().unwrap());
+    group.note_silence(port, miss(wrong, 111), at(111));
+    assert_eq!(gets(good, 111), [0]);
+}
+
+#[test]
+fn a_server_that_keeps_hanging_up_is_tried_less_and_less_often() {
+    let file = File::new("", &["", ""]);
+    let mut tries = Vec::new();
+    for second in 100..1_000 {
+        if file.candidates(&[], second).contains(&0) {
+            file.group(0)
+                .note_hang_up(PORT, miss(&format!("10.8.0.{}", tries.len()), second));
+            tries.push(second);
+        }
+    }
+    let pauses = Vec::from_iter(tries.windows(2).map(|it| it[1] - it[0]));
+    assert!(
+        pauses.starts_with(&[1, 1, 10, 10]) && pauses.ends_with(&[60, 60]),
+        "{pauses:?}"
+    );
+}
+
+#[test]
+fn a_failure_of_another_port_ends_with_time_a_check_or_the_return_of_the_server() {
+    let (file, other) = (File::new("udp_ports = 53", &["", ""]), Port::Udp(53));
+    let (group, refused) = (file.group(0), Errno::CONNREFUSED);
+    file.fail(0, other, refused, 100);
+    assert_eq!(file.candidates(&[], 159), [1]);
+    assert_eq!(file.candidates(&[], 160), [0, 1]);
+    file.fail(0, other, refused, 200);
+    group
+        .targets
+        .get(other)
+        .unwrap()
+        .state
+        .note_check(true, None, at(201));
+    assert_eq!(file.candidates(&[], 201), [0, 1]);
+    file.fail(0, other, refused, 300);
+    file.fail(0, PORT, refused, 300);
+    assert_eq!(file.candidates(&[], 301), [0, 1], "one client tries");
+    group.note_success(group.targets.get(PORT).unwrap(), at(301));
+    assert_eq!(file.candidates(&[], 301), [0, 1]);
 }

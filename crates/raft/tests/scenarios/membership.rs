@@ -200,6 +200,21 @@ fn a_leader_that_removes_itself_leads_until_the_change_is_committed() {
 }
 
 #[test]
+fn a_leaving_voter_with_the_longest_log_is_elected() {
+    let mut cluster = Cluster::new(2);
+    cluster.elect(1);
+    cluster.settle();
+    cluster.isolate(1);
+    cluster.change(1, Change::Remove(id(1)));
+    cluster.settle();
+    cluster.crash(1);
+    cluster.restart(1);
+    cluster.heal();
+    cluster.run_until("node 2 leads alone", |it| it.leader() == Some(2));
+    assert_eq!(members(&cluster, 2), [2]);
+}
+
+#[test]
 fn the_last_voter_cannot_be_removed() {
     let mut cluster = Cluster::new(1);
     cluster.time_out(1);

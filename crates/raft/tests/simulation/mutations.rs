@@ -14,7 +14,7 @@ enum FoundBy {
     /// The simulation, within this many seeds from 0 on.
     Simulation(u64),
     /// A scenario. This fault only costs time, or causes needless elections, so the simulation's
-    /// invariants still hold.
+    /// invariants still hold. Or the simulation meets its situation too rarely.
     Scenario(&'static str),
 }
 
@@ -66,7 +66,10 @@ const FAULTS: &[(Mutation, FoundBy)] = &[
     (Mutation::FenceForgetsEarlierLeaders, Simulation(300)),
     (Mutation::FenceForgetsFormerMembers, Simulation(300)),
     (Mutation::RemovedLeaderKeepsLeading, Simulation(300)),
-    (Mutation::LeavingVoterNeverCampaigns, Simulation(300)),
+    (
+        Mutation::LeavingVoterNeverCampaigns,
+        Scenario("membership::a_leaving_voter_with_the_longest_log_is_elected"),
+    ),
     (Mutation::NeverResends, Simulation(300)),
     (Mutation::TimeGoesBack, Simulation(300)),
     (

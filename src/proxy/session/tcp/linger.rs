@@ -62,7 +62,7 @@ impl Session<Tcp> {
         Ok(())
     }
 
-    fn normal_end(&self) -> End {
+    pub(super) fn normal_end(&self) -> End {
         match &self.state {
             State::Own(Stage::Relaying(relay)) if relay.first_finished == Some(Side::Client) => {
                 End::ClientFinished

@@ -3,6 +3,7 @@
 mod first_bytes; // handles PROXY protocol headers and reads the first message
 mod flush; // delivers the remaining bytes after one side has reset the connection
 mod handover; // copies the TCP state to the new process of an upgrade
+mod hang_up; // detects a server that closes at once, without a byte
 mod linger; // keeps an ended connection open for evacuation until its bytes are acknowledged
 mod relay;
 
@@ -35,6 +36,8 @@ use crate::proxy::worker::arena::{SessionId, Subject};
 use crate::stick_table::EntryRef;
 use crate::stick_table::route::StickTable;
 use crate::util::clock::Millis;
+
+use hang_up::Reception;
 
 /// The largest number of unanswered keep-alive probes that Linux allows before it drops a
 /// connection (TCP_KEEPCNT).
@@ -75,6 +78,8 @@ pub struct Relay {
     to_client_first: bool,
     /// Whether TCP keep-alive has been enabled on the target's socket.
     has_keepalive: bool,
+    #[serde(skip)]
+    reception: Reception,
 }
 
 /// The state of a connection that waits for the kernel to deliver its last bytes before it passes
@@ -275,6 +280,7 @@ impl Transport for Tcp {
             reset_since: None,
             first_finished: None,
             to_client_first: false,
+            reception: Reception::Unknown,
             // A Unix socket needs no keep-alive, so treat it as already set.
             has_keepalive: session.target.as_ref().is_some_and(|target| target.is_unix),
         }));

@@ -23,7 +23,7 @@ use super::{Relay, Stage, Tcp};
 /// The age of a connection at which keep-alive is enabled on the target's socket. Most connections
 /// end earlier, which saves five system calls. The delay does no harm, because the kernel sends the
 /// first keep-alive probe after a second at the earliest.
-const KEEPALIVE_AFTER: Duration = Duration::from_millis(900);
+pub(super) const KEEPALIVE_AFTER: Duration = Duration::from_millis(900);
 
 /// How many times per `tcp_keepalive` interval a peer with unacknowledged data is checked.
 const CHECKS_PER_KEEPALIVE: u32 = 4;
@@ -34,6 +34,8 @@ enum Outcome {
     Waits,
     /// The session has more to relay, but other sessions run first.
     IsReady,
+    /// The server has ended its stream without a byte. The client has not been told yet.
+    EndedEmpty,
     /// Both directions have ended without a reset.
     Finished,
     /// One side has reset the connection, and all its bytes have been written to the other side,
@@ -78,7 +80,17 @@ impl Session<Tcp> {
         if is_newly_active {
             self.share_activity(cx, cx.now);
         }
+        let end = match outcome {
+            Outcome::Finished => Some(self.normal_end()),
+            Outcome::OneSideReset { survivor } => Some(self.reset_end(survivor)),
+            Outcome::EndedEmpty | Outcome::IsReady | Outcome::Waits => None,
+        };
+        self.watch_reception(cx, end);
         match outcome {
+            Outcome::EndedEmpty => {
+                self.transport.client.end_stream();
+                self.give_turn(cx);
+            }
             Outcome::Finished => return self.finish(cx),
             Outcome::OneSideReset { survivor } => return self.start_flush(cx, survivor),
             Outcome::IsReady => self.give_turn(cx),
@@ -129,6 +141,7 @@ impl Session<Tcp> {
             }
             self.relay(cx)?;
         }
+        self.watch_reception(cx, None);
         let (timeout, is_probing) = (self.timeout(cx), self.is_probing());
         let State::Own(Stage::Relaying(relay)) = &mut self.state else {
             return Ok(());
@@ -260,6 +273,9 @@ impl Session<Tcp> {
         }
         if to_target.flow == Flow::Ended && to_client.flow == Flow::Ended {
             return Outcome::Finished; // closing the sockets will send the remaining FINs
+        }
+        if received == Pumped::Finished && to_client.bytes == 0 {
+            return Outcome::EndedEmpty;
         }
         let mut is_reset = false;
         if sent == Pumped::Finished {

@@ -119,6 +119,13 @@ impl Session<Udp> {
         };
         upstream.group.note_success(upstream.target, cx.now);
         upstream.target.state.udp.note_answer(cx.now);
+        if self.transport.server.responses.is_some() {
+            upstream
+                .target
+                .state
+                .misses
+                .note_answer(self.client_ip().ip());
+        }
         upstream.group.counters.udp_answer.note(cx.now);
         if let Some(address) = self.address().filter(|_| self.claim.is_none() && !is_last) {
             let claimed = upstream.claim(self.client_ip().ip(), address, None);
@@ -129,7 +136,7 @@ impl Session<Udp> {
         }
     }
 
-    /// Records a failure of the group if `udp_responses` expects an answer and none has arrived
+    /// Reports the target's silence if `udp_responses` expects an answer and none has arrived
     /// within `patience`. Does nothing if the target has answered other sessions in that time.
     pub(super) fn note_no_answer(&self, cx: &Context, patience: Duration) {
         let (server, port) = (&self.transport.server, self.listened());
@@ -147,7 +154,7 @@ impl Session<Udp> {
             && upstream.target.state.udp.answered_at() < Some(began)
             && !is_known
         {
-            group.note_failure(port, Errno::TIMEDOUT, began, cx.now);
+            group.note_silence(port, self.miss(cx), began);
         }
     }
 

@@ -403,6 +403,12 @@ impl Transport for Udp {
         Ok(true)
     }
 
+    /// Returns false if each datagram is balanced separately, because `udp::spread` retries servers
+    /// itself.
+    fn may_retry(&self) -> bool {
+        self.tag != Tag::SPREAD
+    }
+
     fn assigned(session: &mut Session<Udp>, cx: &mut Context, group: StickId) {
         session.note_new_group(cx, group);
     }

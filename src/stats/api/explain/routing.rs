@@ -3,7 +3,7 @@
 use super::Outcome;
 use super::forecast::{Forecast, Forecaster};
 use crate::config::Balance;
-use crate::groups::{Group, MAX_QUEUED, Status};
+use crate::groups::{Group, Status};
 use crate::net::address::Port;
 use crate::proxy::End;
 use crate::stick_table::listing::EntryView;
@@ -181,7 +181,7 @@ impl Forecaster<'_> {
                 "the last connect there failed; if this one does too, {} takes the client",
                 spare.title()
             ));
-        } else if have_failed {
+        } else if have_failed || possible.iter().all(|it| self.hangs_up(it, port)) {
             for group in possible.iter().take(MAX_GROUPS) {
                 self.connect(forecast, group, port);
             }
@@ -204,23 +204,28 @@ impl Forecaster<'_> {
     fn take_slot(&self, forecast: &mut Forecast, group: &Group) {
         let slots = &group.counters.slots;
         if let Some(max) = group.max_connections.filter(|_| !slots.has_room()) {
-            let outcome = if slots.queued() < MAX_QUEUED as u64 {
-                Outcome::Waits
-            } else {
-                Outcome::Refused
-            };
             let line = format!(
                 "{} is full (max_connections = {max}), with {} in its queue",
                 group.title(),
                 slots.queued()
             );
-            self.warn_of_limit(forecast, outcome, End::GroupFull, line);
+            self.warn_of_limit(forecast, Outcome::Waits, End::GroupFull, line);
         }
     }
 
-    /// Adds a warning if the last connect to the group's target for `port` has failed. Returns
-    /// `true` if there is no such failure.
+    fn hangs_up(&self, group: &Group, port: Port) -> bool {
+        group
+            .hanging_up(self.sources.clock.now())
+            .any(|it| it.0 == port)
+    }
+
+    /// Adds a warning if the group's target for `port` hangs up, or has failed the last connect.
+    /// Returns `true` unless that connect has failed.
     fn connect(&self, forecast: &mut Forecast, group: &Group, port: Port) -> bool {
+        if self.hangs_up(group, port) {
+            let line = format!("{} closes connections without a byte", group.title());
+            forecast.warn(Outcome::Doubtful, End::TargetFinished, line);
+        }
         let Some((failure, target)) = group
             .failure_at(port)
             .and_then(|it| Some((it, group.targets.get(port)?)))

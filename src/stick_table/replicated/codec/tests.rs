@@ -105,6 +105,7 @@ fn ops() -> impl Strategy<Value = Op> {
             to
         }),
         named().prop_map(|(key, version)| Op::GiveUp { key, version }),
+        named().prop_map(|(key, version)| Op::HungUp { key, version }),
         named().prop_map(|(key, version)| Op::Hold { key, version }),
         active().prop_map(|(key, version, activity)| Op::Renew {
             key,

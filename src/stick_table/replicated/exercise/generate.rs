@@ -150,7 +150,11 @@ impl<'a> Generator<'a> {
             }
             7 => {
                 let (key, version) = self.known_entry();
-                Op::GiveUp { key, version }
+                if version.0.is_multiple_of(2) {
+                    Op::GiveUp { key, version }
+                } else {
+                    Op::HungUp { key, version }
+                }
             }
             8 | 9 => {
                 let (key, version) = self.known_entry();

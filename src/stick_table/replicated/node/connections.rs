@@ -100,7 +100,7 @@ impl Connections {
         }
         let (ip_hash, mut shard) = self.records.lock_shard(key);
         let is_provisional = seen.made_by.is_some();
-        if (is_provisional && !shard.has_own_changes(applied)) || applied < shard.claimed_at {
+        if (is_provisional && !shard.has_own_changes(applied)) || applied < shard.outdated_before {
             return None;
         }
         let slot = shard.find_or_insert(ip_hash, key);

@@ -210,6 +210,15 @@ impl StickTable for Node {
         }
     }
 
+    fn hung_up(&self, entry: EntryRef, at: Millis) -> bool {
+        let own = self.fallback.with_own(entry, at, |table, it| {
+            let is_removed = table.hung_up(it.own, at);
+            it.open -= u32::from(is_removed && it.open > 0);
+            is_removed
+        });
+        own.unwrap_or_else(|| self.lookups.give_up_after_hang_up(entry).is_some())
+    }
+
     fn closed(&self, entry: EntryRef, at: Millis) {
         self.close(entry, true, at);
     }

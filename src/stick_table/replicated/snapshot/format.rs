@@ -260,6 +260,7 @@ fn put_entry(out: &mut Vec<u8>, entry: &Entry) {
         EntryState::Leaving => 6,
         EntryState::Placing => 7,
         EntryState::Arriving => 8,
+        EntryState::Dropping => 9,
     };
     out.push(match entry.visits {
         Visits::Unanswered => state | UNANSWERED,
@@ -302,6 +303,7 @@ fn get_entry(reader: &mut Reader<'_>, members: u64, format: u8) -> Result<Entry>
         6 => EntryState::Leaving,
         7 => EntryState::Placing,
         8 => EntryState::Arriving,
+        9 if Capability::HangUps.is_in(format.into()) => EntryState::Dropping,
         _ => return Err(Malformed::UnknownKind(kind)),
     };
     let maker = reader.u8()?;

@@ -128,6 +128,7 @@ impl TableState {
                 return Standing::Fenced;
             }
             EntryState::Stranded => self.agreement.agreed.is_out_by_checks(entry.group),
+            EntryState::Dropping => true,
             EntryState::Leaving => proposed.is_some_and(|group| group != entry.group),
             _ => false,
         };
@@ -377,6 +378,29 @@ impl TableState {
             }
             Outcome::Done
         })
+    }
+
+    /// Applies `Op::HungUp`. A stick whose connection has not been reported yet is given up at once.
+    /// Any node may be using a reported stick, so an idle check comes before its removal.
+    pub(super) fn hung_up(
+        &mut self,
+        now: Now,
+        sender: Sender,
+        key: &Key,
+        version: Index,
+    ) -> Outcome {
+        let outcome = self.give_up(sender, key, version);
+        if outcome == Outcome::Done {
+            self.change_entry(key, version, false, |entry| {
+                if entry.state == EntryState::Active {
+                    entry.nodes &= !sender.bit;
+                    if !entry.is_held() {
+                        entry.start_idle_check(EntryState::Dropping, now.index);
+                    }
+                }
+            });
+        }
+        outcome
     }
 
     /// Applies `Op::Hold`: keeps the stick from expiring, because the sender has open connections

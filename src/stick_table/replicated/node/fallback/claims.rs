@@ -274,7 +274,7 @@ impl Claims {
                 _ => AfterClaim::Undecided,
             };
         }
-        shard.claimed_at = shard.claimed_at.max(index);
+        shard.outdated_before = shard.outdated_before.max(index);
         let slot = shard.find_or_insert(ip_hash, key.as_ref());
         match &given {
             Some(given) => self.use_claimed(&mut shard, slot, given, &used, claimed),

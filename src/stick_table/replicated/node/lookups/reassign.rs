@@ -8,7 +8,7 @@
 //!   available, or if the server's address is no longer in DNS. A stick that all visitors of a site
 //!   share moves to a preferred group even with open connections.
 //! - A stick that never had an established connection is removed when its last connection attempt
-//!   ends.
+//!   ends. So is a stick whose server hangs up on the first connection.
 
 use tcpffee_raft::ids::{Index, LogTime};
 
@@ -273,6 +273,39 @@ impl Lookups {
         shard.remove_if_unused(stick.slot);
     }
 
+    /// Proposes `Op::HungUp` to remove a stick, and stops counting its connection. Returns `None`, and
+    /// does nothing, if another connection of this node uses the stick.
+    pub fn give_up_after_hang_up(&self, stick: EntryRef) -> Option<()> {
+        let mut shard = self.records.shard_of(stick)?;
+        let (key, entry) = shard.referenced(stick)?;
+        // The substitute for older members, `Op::GiveUp`, would not end this node's hold.
+        let can_end_hold =
+            entry.hold == Hold::No || Capability::HangUps.is_in(self.cx.replica.version());
+        if (entry.open, entry.connecting) != (1, 0)
+            || !can_end_hold
+            || self.has_pending_lookup(&shard, stick.slot)
+        {
+            return None;
+        }
+        let key = key.clone();
+        let entry = shard.referenced_mut(stick)?;
+        (entry.open, entry.is_moving) = (0, true);
+        (entry.sent, entry.is_first_use_due) = (entry.activity, false);
+        self.proposer.push(QueuedOp {
+            op: Op::HungUp {
+                key: key.clone(),
+                version: entry.version,
+            },
+            purpose: Purpose::GiveUp {
+                key,
+                serial: entry.serial,
+            },
+        });
+        drop(shard);
+        self.proposer.propose_queued();
+        Some(())
+    }
+
     /// Returns whether a lookup is pending for the record in `slot`, or for the newest stick of the
     /// record's address. The records of one address are all in the same shard.
     fn has_pending_lookup(&self, shard: &Shard, slot: u32) -> bool {
@@ -285,16 +318,18 @@ impl Lookups {
         latest.is_some() || record.lookups.iter().any(Option::is_some)
     }
 
-    /// Handles an `Op::GiveUp` that the log has applied at `index`: drops the stick from the key's
-    /// record, and retries the lookups that waited for this.
+    /// Handles an `Op::GiveUp` or `Op::HungUp` that the log has applied at `index`: drops the stick
+    /// from the key's record, and retries the lookups that waited for this.
     pub fn give_up_done(&self, index: Index, key: &Key, serial: u64) {
         let (ip_hash, mut shard) = self.records.lock_shard(key.as_ref());
         shard.note_changed(index);
         let Some(slot) = shard.find(ip_hash, key.as_ref()) else {
             return;
         };
-        if let Some(record) = shard.record_mut(slot) {
-            record.entry.take_if(|entry| entry.serial == serial);
+        let record = shard.record_mut(slot);
+        let dropped = record.and_then(|it| it.entry.take_if(|entry| entry.serial == serial));
+        if dropped.is_some_and(|it| it.is_answered) {
+            shard.outdated_before = shard.outdated_before.max(index);
         }
         shard.remove_if_unused(slot);
         drop(shard);

@@ -204,9 +204,9 @@ pub(super) struct Shard {
     next_serial: u64,
     /// The log index of this node's last `Op::Move` or `Op::GiveUp` for a stick of this shard.
     changed_at: Index,
-    /// The log index at which this node last claimed a stick of this shard, that is, added a client
-    /// that it had served without a leader.
-    pub claimed_at: Index,
+    /// The log index that the replica must reach before this shard's clients are routed by it. At
+    /// that index, this node last claimed a stick, or removed one after a hang-up.
+    pub outdated_before: Index,
 }
 
 impl Shard {
@@ -226,7 +226,7 @@ impl Shard {
             removed: HashSet::new(),
             next_serial: SHARDS as u64 + u64::from(number),
             changed_at: Index(0),
-            claimed_at: Index(0),
+            outdated_before: Index(0),
         }
     }
 

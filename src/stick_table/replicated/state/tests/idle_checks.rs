@@ -304,3 +304,23 @@ fn a_failover_without_a_connection_waits_as_long_as_a_connection_would() {
     assert_eq!(fail_over(&mut log, moved.version, 3), Outcome::Done);
     assert_eq!([1, 2, 3].map(|it| log.sticks(it)), [0, 0, 1]);
 }
+
+#[test]
+fn a_hang_up_removes_a_stick_unless_another_node_uses_it() {
+    let mut log = TestLog::with_idle_checks(&config_of(&[1, 2, 3]));
+    log.state.use_version(Capability::HangUps.since());
+    let versions = [0, 1, 2, 3].map(|it| log.given(A, &key(it), 1).version);
+    log.given(B, &key(1), 2);
+    log.hold(A, &key(2), versions[2]);
+    log.hold(A, &key(3), versions[3]);
+    for (key, version) in (0..).map(key).zip(versions) {
+        assert_eq!(log.op(A, Op::HungUp { key, version }), Outcome::Done);
+    }
+    assert_eq!(log.assign(B, &key(2), 2), Outcome::Fenced);
+    log.hold(B, &key(3), versions[3]);
+    log.all_checked();
+    assert_eq!(
+        [0, 1, 2, 3].map(|it| log.look(&key(it)).is_some()),
+        [false, true, false, true]
+    );
+}

@@ -272,6 +272,7 @@ impl Model {
             | Op::Witness
             | Op::Leave { .. }
             | Op::FailOver { .. }
+            | Op::HungUp { .. }
             | Op::Discovered(_)
             | Op::ServiceKeys(_)
             | Op::Place { .. }

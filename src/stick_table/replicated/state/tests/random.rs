@@ -198,6 +198,7 @@ fn entries_of(state: &TableState) -> Vec<Entry> {
                 | EntryState::Stranded
                 | EntryState::Leaving
                 | EntryState::Placing
+                | EntryState::Dropping
                 | EntryState::Arriving => {
                     unreachable!("of the second version")
                 }

@@ -1,0 +1,168 @@
+//! Decides when hang-ups and silence count against a server.
+//!
+//! A *miss* is a TCP connection that the server closes at once without a byte, or a UDP session
+//! whose expected answer does not come. The client may be at fault, as with a wrong secret. So misses
+//! count only if they meet several clients in a row, or a client that the target has answered before.
+
+use std::collections::BTreeSet;
+use std::hash::BuildHasher;
+use std::net::IpAddr;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+
+use foldhash::quality::FixedState;
+
+use super::failures::{FAILURE_LASTS, PAUSE_AFTER_SILENCE};
+use crate::util::clock::Millis;
+use crate::util::locks::Lock;
+
+/// The number of client addresses whose misses in a row count against a target.
+const SEVERAL: usize = 3;
+/// The maximum number of missed clients that a target remembers. The oldest one is dropped first.
+const MAX_CLIENTS: usize = 16;
+
+/// Fingerprints of the pairs of a target and a client that it has answered. A pair replaces the one
+/// that has the same place, whose client then counts as never answered.
+static ANSWERED: [AtomicU32; 1 << 16] = [const { AtomicU32::new(0) }; 1 << 16];
+
+/// A target's misses since it last served a client. While there are none, nobody takes the lock.
+#[derive(Debug, Default)]
+pub(crate) struct Misses {
+    has_any: AtomicBool,
+    series: Mutex<Option<Box<Series>>>,
+    /// Whether the server closes its sending side at once and then keeps receiving. The end of its
+    /// stream is then no hang-up.
+    pub only_receives: AtomicBool,
+}
+
+#[derive(Debug, Default)]
+struct Series {
+    /// The latest miss of each client, oldest first.
+    misses: Vec<Miss>,
+    /// Since when the misses count against the target, or `None` if they do not.
+    counts_since: Option<Millis>,
+    /// When any client last tried or missed the target.
+    tried_at: Millis,
+    /// When a client that was not in `misses` last tried or missed the target.
+    tried_by_other_at: Millis,
+}
+
+/// One hang-up or missing answer.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Miss {
+    pub client: IpAddr,
+    /// The hash of the client's key. The balancer knows a client only by its key.
+    pub key: u64,
+    pub at: Millis,
+}
+
+impl Series {
+    fn missed_at(&self, key: u64) -> Option<Millis> {
+        Some(self.misses.iter().rfind(|it| it.key == key)?.at)
+    }
+
+    fn note_try(&mut self, key: u64, now: Millis) {
+        self.tried_at = now;
+        if self.missed_at(key).is_none() {
+            self.tried_by_other_at = now;
+        }
+    }
+}
+
+impl Misses {
+    /// Records a miss. Returns whether the misses count against the target.
+    pub fn add(&self, miss: Miss) -> bool {
+        let mut series = self.series.locked();
+        self.has_any.store(true, Ordering::Relaxed);
+        let series = series.get_or_insert_default();
+        series.note_try(miss.key, miss.at);
+        let misses = &mut series.misses;
+        misses.retain(|it| (it.client, it.key) != (miss.client, miss.key));
+        if misses.len() == MAX_CLIENTS {
+            misses.remove(0);
+        }
+        misses.push(miss);
+        let clients = BTreeSet::from_iter(misses.iter().map(|it| it.client));
+        let (place, fingerprint) = self.fingerprint(miss.client);
+        if clients.len() >= SEVERAL || place.load(Ordering::Relaxed) == fingerprint {
+            series.counts_since.get_or_insert(miss.at);
+        }
+        series.counts_since.is_some()
+    }
+
+    /// Records that the target has answered a client, which ends the series of misses.
+    pub fn note_answer(&self, client: IpAddr) {
+        self.clear();
+        // Write only changes, so that the workers do not contend for cache lines.
+        let (place, fingerprint) = self.fingerprint(client);
+        if place.load(Ordering::Relaxed) != fingerprint {
+            place.store(fingerprint, Ordering::Relaxed);
+        }
+        if self.only_receives.load(Ordering::Relaxed) {
+            self.only_receives.store(false, Ordering::Relaxed);
+        }
+    }
+
+    /// Ends the series of misses, because the target works. Its clients count as never answered from
+    /// now on, so that one client whose secret has become wrong does not blame the target again.
+    pub fn clear(&self) {
+        if !self.has_any.load(Ordering::Relaxed) {
+            return;
+        }
+        let mut series = self.series.locked();
+        self.has_any.store(false, Ordering::Relaxed);
+        for miss in series.take().into_iter().flat_map(|it| it.misses) {
+            self.fingerprint(miss.client).0.store(0, Ordering::Relaxed);
+        }
+    }
+
+    /// Records that the client with this key hash tries the target, which restarts the pause in
+    /// which new clients avoid the target.
+    pub fn note_try(&self, key: impl FnOnce() -> u64, now: Millis) {
+        self.with_series(|series| series.note_try(key(), now));
+    }
+
+    /// Returns the time of the latest miss, if the misses count against the target.
+    pub(super) fn counted_at(&self) -> Option<Millis> {
+        self.with_series(|it| it.counts_since.and(Some(it.misses.last()?.at)))?
+    }
+
+    /// Returns the time of the latest miss of the client with this key hash.
+    pub(super) fn missed_at(&self, key: impl FnOnce() -> u64) -> Option<Millis> {
+        self.with_series(|it| it.missed_at(key()))?
+    }
+
+    /// Returns whether the client with this key hash may try the target again, or `None` if no misses
+    /// count. Each try may cost a client its connection, so the pause grows while the misses go on.
+    ///
+    /// Tries of missed clients do not delay other clients. Otherwise a client that is never answered
+    /// could take every try, and keep a working server out for ever.
+    pub(super) fn is_due(&self, key: impl FnOnce() -> u64, now: Millis) -> Option<bool> {
+        self.with_series(|series| {
+            let (since, latest) = (series.counts_since?, series.misses.last()?.at);
+            let tried_at = match series.missed_at(key()) {
+                Some(_) => series.tried_at,
+                None => series.tried_by_other_at,
+            };
+            let pause = (tried_at.since(since) / 4).clamp(PAUSE_AFTER_SILENCE, FAILURE_LASTS);
+            Some((tried_at + pause).min(latest + FAILURE_LASTS) <= now)
+        })?
+    }
+
+    fn with_series<T>(&self, with: impl FnOnce(&mut Series) -> T) -> Option<T> {
+        if !self.has_any.load(Ordering::Relaxed) {
+            return None;
+        }
+        self.series.locked().as_deref_mut().map(with)
+    }
+
+    /// Returns the place and the fingerprint in `ANSWERED` for this target and a client. The target
+    /// is identified by the address of its shared state, which outlives reloads.
+    fn fingerprint(&self, client: IpAddr) -> (&'static AtomicU32, u32) {
+        let hash = FixedState::default().hash_one((std::ptr::from_ref(self), client));
+        (
+            &ANSWERED[hash as usize % ANSWERED.len()],
+            (hash >> 32) as u32 | 1,
+        )
+    }
+}

@@ -1,0 +1,116 @@
+//! Detects a *hang-up*: the server closes first, at once, and without a byte. A container's published
+//! port does that while the program behind it is gone, so connects and TCP checks still succeed.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use rustix::net::getpeername;
+
+use super::relay::KEEPALIVE_AFTER;
+use super::{Stage, Tcp};
+use crate::logging::RateLimit;
+use crate::proxy::End;
+use crate::proxy::session::{Session, Side, State};
+use crate::proxy::worker::Context;
+use crate::stick_table::EntryRef;
+use crate::stick_table::route::StickTable;
+
+/// The age of a connection until which a close by the server can be a hang-up. The connection's timer
+/// fires at this age anyway.
+const AT_ONCE: Duration = KEEPALIVE_AFTER;
+/// A server that has acknowledged more bytes than this has read some of them.
+const RECEIVE_BUFFER: u64 = 256 * 1024;
+
+static HANGS_UP: RateLimit = RateLimit::new();
+
+/// What a connection has shown so far about its server.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Reception {
+    /// The server has neither served the connection nor hung up yet.
+    Unknown,
+    /// The server has hung up, unless it has closed only its sending side.
+    HungUp,
+    /// The connection has nothing more to report about its server.
+    #[default]
+    Settled,
+}
+
+impl Session<Tcp> {
+    /// Reports to the target whether the server has served this connection or hung up, as soon as
+    /// that is known. `end` is set if the connection is about to end.
+    ///
+    /// Call this before the client learns of the server's close, because the client may reconnect at
+    /// once.
+    pub(super) fn watch_reception(&mut self, cx: &Context, end: Option<End>) {
+        let State::Own(Stage::Relaying(relay)) = self.state else {
+            return;
+        };
+        if relay.reception == Reception::Settled {
+            return;
+        }
+        let (Some(upstream), Some(server)) = (self.upstream(&self.view), &self.target) else {
+            return;
+        };
+        let (misses, sent) = (
+            &upstream.target.state.misses,
+            self.transport.to_target.bytes,
+        );
+        let has_closed_first = match relay.first_finished {
+            Some(Side::Client) => false,
+            _ if end == Some(End::TargetReset) => true,
+            Some(Side::Target) => !misses.only_receives.load(Ordering::Relaxed),
+            None => false,
+        };
+        let late = relay.connected + AT_ONCE;
+        let next = if relay.reception == Reception::HungUp {
+            let unacknowledged = u64::from(server.unacknowledged_bytes());
+            let keeps_receiving = sent > unacknowledged + RECEIVE_BUFFER
+                || (relay.last_activity >= late
+                    && unacknowledged == 0
+                    && getpeername(&server.socket).is_ok());
+            if server.is_reset || !keeps_receiving {
+                return;
+            }
+            misses.only_receives.store(true, Ordering::Relaxed);
+            misses.clear();
+            Reception::Settled
+        } else if self.transport.to_client.bytes > 0 {
+            misses.note_answer(self.client_ip().ip());
+            Reception::Settled
+        } else if has_closed_first && cx.now < late {
+            if upstream.group.note_hang_up(self.listened(), self.miss(cx))
+                && let Some(left_out) = HANGS_UP.admit(cx.now)
+            {
+                log::warn!(
+                    "group {} accepts connections at {}, and closes them without a byte{left_out}",
+                    upstream.group.settings.handle(),
+                    upstream.target.configured
+                );
+            }
+            self.release_new_stick(cx);
+            Reception::HungUp
+        } else if cx.now >= late
+            || (sent > 0 && matches!(end, Some(End::ClientFinished | End::TargetFinished)))
+        {
+            misses.clear(); // the server works, although its protocol may have no answers
+            Reception::Settled
+        } else {
+            return;
+        };
+        if let State::Own(Stage::Relaying(relay)) = &mut self.state {
+            relay.reception = next;
+        }
+    }
+
+    /// Removes the stick that was made for this connection, so that the client's next connection can
+    /// get another group. The stick of `key = "everybody"` stays: only checks may move all clients.
+    fn release_new_stick(&mut self, cx: &Context) {
+        if !self.key().ip.is_everybody()
+            && !self.is_silent()
+            && let Some(assignment) = self.assignment.as_mut().filter(|it| it.created)
+            && cx.shared.sticks.hung_up(assignment.stick, cx.now)
+        {
+            assignment.stick = EntryRef::NONE;
+        }
+    }
+}

@@ -1,0 +1,189 @@
+//! Hang-ups, silence and failing ports steer new clients away, but only with enough evidence.
+
+use std::io::Write;
+use std::net::Shutdown;
+use std::time::Duration;
+
+use super::*;
+use crate::support::udp::ONE_WAY;
+
+in_both_layouts! {
+    hang_ups_of_three_clients_count_and_release_their_sticks,
+    one_hang_up_counts_for_an_answered_client_who_keeps_its_group,
+    hang_ups_start_no_backup_and_override_no_reservation,
+    uploads_and_empty_downloads_are_no_evidence,
+    a_failing_single_port_ranks_its_group_behind_its_equals,
+    silence_counts_for_several_clients_but_not_for_one,
+    silence_proves_nothing_while_a_check_gets_answers,
+}
+
+const TWO: &str = "groups.0.portmap = '$0'\ngroups.1.portmap = '$1'";
+const RADIUS: &str = "udp_ports = 5290\nudp_responses = 1\nudp_timeout = 1\nconnect_timeout = 0.5";
+const HANGS_UP: &str = "hangs up on the clients of port 5290";
+const IS_SILENT: &str = "does not answer the clients";
+
+fn hang_ups_of_three_clients_count_and_release_their_sticks(mut site: Site) {
+    let _servers = [
+        site.server(0, &[PORT], drop),
+        site.server(1, &[PORT], greet),
+    ];
+    site.start(&format!(
+        "ports = 5290\nbalance = 'least-connections'\nhealthchecks = [{{}}]\n{TWO}"
+    ));
+    eventually("both have passed", || {
+        site.command("explain 192.0.2.1")
+            .contains("one of the groups")
+    });
+    let mut served = Vec::new();
+    for client in 0..3 {
+        assert!(!site.command("status").contains(HANGS_UP));
+        let unclosed = site.connect(client, PORT);
+        assert_eq!(greeting(&unclosed), "-");
+        served.extend([0, 1].map(|_| site.connect(client, PORT)));
+        assert_eq!(
+            greeting(served.last().unwrap()),
+            "1",
+            "its next try goes elsewhere"
+        );
+    }
+    assert_eq!(site.ask_all(3..9), "111111");
+    assert!(site.command("status").contains(HANGS_UP));
+    assert!(
+        site.command("explain 192.0.2.1")
+            .contains("group 0 has closed connections without a byte")
+    );
+}
+
+fn one_hang_up_counts_for_an_answered_client_who_keeps_its_group(mut site: Site) {
+    let (server, _other) = (
+        site.server(0, &[PORT], greet),
+        site.server(1, &[PORT], greet),
+    );
+    site.start(&format!("ports = 5290\n{TWO}"));
+    assert_eq!(site.ask(0, PORT), "0");
+    drop(server);
+    let server = site.server(0, &[PORT], |conn| {
+        socket2::SockRef::from(&*conn.stream)
+            .set_linger(Some(Duration::ZERO))
+            .unwrap();
+    });
+    assert_eq!(site.ask_all(0..5), "-1111");
+    assert!(site.command("status").contains(HANGS_UP));
+    drop(server);
+    let _server = site.server(0, &[PORT], greet);
+    assert_eq!(site.ask(0, PORT), "0");
+    eventually("the warning ends", || {
+        !site.command("status").contains(HANGS_UP)
+    });
+    assert_eq!(site.ask_all(5..7), "00");
+}
+
+fn hang_ups_start_no_backup_and_override_no_reservation(mut site: Site) {
+    // The second server closes only after a cluster has learnt of the connection.
+    let _servers = [
+        site.server(0, &[PORT], drop),
+        site.server(1, &[SECOND], |_| {
+            std::thread::sleep(Duration::from_millis(150))
+        }),
+        site.server(2, &[PORT, SECOND], greet),
+    ];
+    site.start(
+        "ports = 5290\nservers = ['$0']\ngroups.spare = { portmap = '$2', backup = true }\n\
+         [services.reserved]\nports = 5291\nservers = ['$2']\n\
+         groups.own = { portmap = '$1', clients = ['0.0.0.0/0'] }",
+    );
+    for client in 0..4 {
+        assert_eq!([PORT, SECOND].map(|it| site.ask(client, it)), ["-", "-"]);
+    }
+    site.wait_sticks(0);
+}
+
+fn uploads_and_empty_downloads_are_no_evidence(mut site: Site) {
+    let _server = site.server(0, &[PORT, SECOND, 5300], |conn| {
+        if conn.port != PORT {
+            conn.stream.shutdown(Shutdown::Write).unwrap();
+        }
+        client::drain(&conn.stream);
+    });
+    site.start("ports = [5290, 5291, '5300-5309']\nservers = ['$0']");
+    for client in 0..4 {
+        site.connect(client, PORT)
+            .write_all(b"a log line\n")
+            .unwrap();
+        site.wait_sticks(client as usize + 1);
+        assert_eq!(site.ask(client, 5300), "-");
+        // This port's server closes its sending side at once, and keeps receiving.
+        let mut upload = site.connect(client, SECOND);
+        assert_eq!(greeting(&upload), "-");
+        upload.write_all(&vec![0; 8 << 20]).unwrap();
+        drop(upload);
+        site.wait_closed();
+    }
+    assert_eq!(site.ask(4, SECOND), "-");
+    site.wait_closed();
+    site.wait_sticks(5);
+    assert!(!site.command("status").contains("hangs up"));
+}
+
+fn a_failing_single_port_ranks_its_group_behind_its_equals(mut site: Site) {
+    let _servers = [0, 1, 2].map(|it| site.server(it, &[PORT], greet));
+    site.start(&format!(
+        "ports = [5290, 5291, '5300-5309']\nconnect_timeout = 0.5\n{TWO}\n\
+         groups.2 = {{ portmap = '$2', backup = true }}"
+    ));
+    assert_eq!([PORT, 5300].map(|it| site.ask(0, it)), ["0", "-"]);
+    assert_eq!(
+        site.ask_all(1..4),
+        "101",
+        "a port of a range is no evidence"
+    );
+    assert_eq!(site.ask(0, SECOND), "-");
+    assert_eq!(site.ask_all(4..8), "1111");
+    assert!(
+        site.command("status")
+            .contains("refuses the clients of port 5291")
+    );
+    assert_eq!(site.ask(1, SECOND), "-");
+    assert_eq!(site.ask_all(8..10), "00", "the backup stays unused");
+    let _mended = site.server(1, &[SECOND], greet);
+    assert_eq!(site.ask(1, SECOND), "1");
+    assert_eq!(site.ask_all(10..12), "11");
+}
+
+/// Lets each client send a datagram that gets no answer, and waits until its session has ended.
+fn ask_in_vain(site: &Site, server: &UdpServer, clients: &[u32]) {
+    let all = server.count(ONE_WAY) + clients.len();
+    clients
+        .iter()
+        .for_each(|&it| site.udp_client(it).send(ONE_WAY));
+    eventually("the datagrams arrive", || server.count(ONE_WAY) == all);
+    site.wait_closed();
+}
+
+fn silence_counts_for_several_clients_but_not_for_one(mut site: Site) {
+    let servers = [0, 1].map(|it| site.udp_server(it));
+    site.start(&format!("{RADIUS}\n{TWO}\ngroups.1.backup = true"));
+    ask_in_vain(&site, &servers[0], &[0; 5]);
+    assert!(!site.command("status").contains(IS_SILENT));
+    assert_eq!(site.udp_client(1).ask(), "0");
+    // Client 1 has been answered before.
+    for (clients, new) in [(&[2, 3, 4][..], 5), (&[1], 6)] {
+        std::thread::sleep(Duration::from_millis(2)); // the sessions begin after the last answer
+        ask_in_vain(&site, &servers[0], clients);
+        assert!(site.command("status").contains(IS_SILENT));
+        assert_eq!(site.udp_client(new).ask(), "1");
+        assert_eq!(site.udp_client(1).ask(), "0", "a known client stays");
+        site.wait_closed();
+        assert!(!site.command("status").contains(IS_SILENT));
+    }
+}
+
+fn silence_proves_nothing_while_a_check_gets_answers(mut site: Site) {
+    let server = site.udp_server(0);
+    site.start(&format!(
+        "{RADIUS}\nservers = ['$0']\n\
+         healthchecks = [{{ interval = 60, steps = [{{ send = 'a' }}, {{ expect = 'a' }}] }}]"
+    ));
+    ask_in_vain(&site, &server, &[0, 1, 2, 3]);
+    assert!(!site.command("status").contains(IS_SILENT));
+}

@@ -1,0 +1,106 @@
+//! Nobody is refused whom a server could take.
+
+use super::*;
+use crate::support::netns;
+
+in_both_layouts! {
+    after_an_outage_one_pass_brings_back_each_group_without_an_order,
+    everybody_waits_for_rise_after_an_outage,
+    a_new_client_waits_for_the_only_server,
+    a_queue_has_no_limit_of_its_own,
+    without_a_local_port_new_clients_get_another_server_but_no_backup,
+}
+
+const CHECK: &str = "healthchecks = [{ interval = 0.2, timeout = 0.2, fall = 2, rise = 1000 }]";
+const GROUPS: &str = "ports = 5290\ngroups.0.portmap = '$0'\ngroups.1.portmap = '$1'";
+
+/// Waits until the checks of all nodes have reached the server several times.
+fn wait_checked(site: &Site, server: &Backend) {
+    let enough = server.accepted() + 4 * site.peers.len().max(1);
+    eventually("the server is checked", || server.accepted() >= enough);
+}
+
+fn after_an_outage_one_pass_brings_back_each_group_without_an_order(mut site: Site) {
+    let servers = [0, 1, 2].map(|it| site.server(it, &[PORT], greet));
+    site.start(&format!("{GROUPS}\ngroups.2.portmap = '$2'\n{CHECK}"));
+    site.command("disable 2");
+    drop(servers);
+    site.wait_statuses(&["Draining", "Draining", "Disabled"]);
+    let _first = [0, 2].map(|it| site.server(it, &[PORT], greet));
+    site.wait_statuses(&["Up", "Draining", "Disabled"]);
+    let later = site.server(1, &[PORT], greet);
+    site.wait_statuses(&["Up", "Up", "Disabled"]);
+    assert_eq!(site.ask_all(0..2), "01");
+
+    drop(later);
+    site.wait_statuses(&["Up", "Draining"]);
+    wait_checked(&site, &site.server(1, &[PORT], greet));
+    assert_eq!(
+        site.page("groups")[1]["status"],
+        "Draining",
+        "another group is Up"
+    );
+}
+
+fn everybody_waits_for_rise_after_an_outage(mut site: Site) {
+    let server = site.server(0, &[PORT], greet);
+    site.start(&format!("{GROUPS}\nkey = 'everybody'\n{CHECK}"));
+    drop(server);
+    site.wait_statuses(&["Draining", "Draining"]);
+    wait_checked(&site, &site.server(0, &[PORT], greet));
+    assert_eq!(site.page("groups")[0]["status"], "Draining");
+}
+
+fn a_new_client_waits_for_the_only_server(mut site: Site) {
+    site.start(
+        "connect_timeout = 30\nports = 5290\nudp_ports = 5290\nservers = ['$0']\n\
+         services.loose = { ports = 5291, sticky = false, servers = ['$0'] }",
+    );
+    let (streams, sender) = (
+        [PORT, SECOND].map(|it| site.connect(0, it)),
+        site.udp_client(1),
+    );
+    sender.send(b"hello");
+    eventually("all three ports have refused", || {
+        let status = site.command("status");
+        status.contains("1 other port") && status.contains("clients of port 5291")
+    });
+    let _servers = (site.server(0, &[PORT, SECOND], greet), site.udp_server(0));
+    assert_eq!(streams.each_ref().map(greeting), ["0", "0"]);
+    assert_eq!(sender.receive(), b"hello");
+}
+
+fn a_queue_has_no_limit_of_its_own(mut site: Site) {
+    let _server = site.server(0, &[PORT], greet);
+    site.start(
+        "ports = 5290\nqueue_timeout = 60\ngroups.0 = { portmap = '$0', max_connections = 2 }",
+    );
+    let first = [0, 1].map(|it| site.connect(it, PORT));
+    assert_eq!(first.each_ref().map(greeting), ["0", "0"]);
+    let waiting = Vec::from_iter((0..1_100).map(|it| site.connect(it % 100, PORT)));
+    eventually("all wait", || {
+        site.command("status").contains("waiting connections: 1100")
+    });
+    for stream in waiting.iter().chain(&first) {
+        stream.shutdown(std::net::Shutdown::Write).unwrap();
+    }
+    assert!(waiting.iter().all(|it| greeting(it) == "0"));
+}
+
+fn without_a_local_port_new_clients_get_another_server_but_no_backup(mut site: Site) {
+    let _servers = [0, 1, 2].map(|it| site.server(it, &[PORT], greet));
+    site.start(&format!(
+        "{GROUPS}\ngroups.0.weight = 100\ngroups.2 = {{ portmap = '$2', backup = true }}"
+    ));
+    let narrow = || netns::sysctl("net.ipv4.ip_local_port_range", "20000 20003");
+    site.cluster.node(1).host().run(narrow);
+    let open = |client| {
+        let stream = site.connect(client, PORT);
+        (greeting(&stream), stream)
+    };
+    let (names, _open): (String, Vec<_>) = [0, 0, 0, 0, 1, 2, 3].map(open).into_iter().unzip();
+    assert_eq!(names, "0000111");
+    assert_eq!(site.ask(0, PORT), "-", "a known client keeps its group");
+    let (name, _last) = open(4);
+    assert_eq!(name + &site.ask(5, PORT), "1-");
+}
