@@ -72,6 +72,7 @@ spec:
   replicas: 3
   podManagementPolicy: Parallel # the first start needs all nodes
   # Longer than the cluster's DNS caches a name (30 s) plus 5 s. Otherwise two new pods cannot find each other.
+  # Before Kubernetes 1.34 this has no effect with Parallel; add `initialDelaySeconds: 40` to the readinessProbe there.
   minReadySeconds: 40
   selector:
     matchLabels:
