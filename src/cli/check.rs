@@ -19,7 +19,7 @@ use crate::proxy::generation::Generation;
 use crate::supervisor::{files, preflight};
 use crate::util::counted;
 
-/// Checks the configuration in the same way as at startup. Prints a summary to standard output, or
+/// Checks the configuration in the same way as a reload. Prints a summary to standard output, or
 /// all errors to standard error.
 pub fn check(state: &StateDir, config_path: Option<&Path>) -> ExitCode {
     let environment = state.environment_for_subcommand();

@@ -57,7 +57,7 @@ fn start_from_file(
     let mut environment = state.environment()?;
     let config_path = config_path.unwrap_or_else(|| environment.config_path.clone());
     let config_stamp = config::FileStamp::of(&config_path);
-    let mut loaded = config::read_file(&config_path, &environment)?;
+    let mut loaded = config::read_at_start(&config_path, &environment)?;
     let mut wait = NameWait::default();
     let pid_path = environment.pid_path().to_owned();
     let wait_for_names = |why: &NodeIdError, pause| {
@@ -69,7 +69,7 @@ fn start_from_file(
             // Read the file again now that this node's id is known, because a witness interprets
             // the file differently from a proxy.
             environment.mac_address = own;
-            loaded = config::read_file(&config_path, &environment)?;
+            loaded = config::read_at_start(&config_path, &environment)?;
         }
         Err(_) if wait.is_stopped => return Ok(None),
         Err(error) => return Err(StartError::from(cluster::StartError::from(error)).into()),

@@ -1,11 +1,15 @@
 //! The `command` setting of a health check: a program and its arguments.
 
+use std::ffi::CStr;
 use std::fmt;
 use std::fs::File;
 use std::io::Read;
-use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
+use std::os::unix::fs::{FileExt, PermissionsExt};
+use std::path::{Path, PathBuf};
 
+use rustix::fs::{Access, AtFlags, CWD, accessat};
+
+use super::problems::Severity;
 use super::table::Entry;
 use super::value::{Show, Value};
 
@@ -18,6 +22,61 @@ pub struct CheckCommand {
     /// The absolute path of the program.
     pub(crate) program: String,
     pub(crate) arguments: Vec<String>,
+}
+
+impl CheckCommand {
+    /// The `PATH` in the program's environment.
+    pub(crate) const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+
+    /// Checks that this thread's user could start the command, without running it. Unlike the
+    /// validation of the configuration, this covers the program behind `env`, a binary's loader,
+    /// and an interpreter's script.
+    pub(crate) fn check_startable(&self) -> Result<(), String> {
+        let program = find_program(self.without_env().0)?;
+        check_program(&program)?;
+        accessat(CWD, &program, Access::EXEC_OK, AtFlags::EACCESS)
+            .map_err(|error| format!("{program:?} cannot be run: {error}"))?;
+        match loader_of(&program) {
+            Some(loader) if !loader.exists() => Err(format!(
+                "{program:?} cannot be run: its loader {loader:?} does not exist"
+            )),
+            _ => self.check_script(),
+        }
+    }
+
+    /// Checks that the script can be read, if the command is an interpreter and a script's path.
+    pub(crate) fn check_script(&self) -> Result<(), String> {
+        let (program, arguments) = self.without_env();
+        let name = program.rsplit('/').next().unwrap_or_default();
+        let name = name.trim_end_matches(|it: char| it.is_ascii_digit() || it == '.');
+        match (name, arguments) {
+            ("sh" | "dash" | "bash" | "python" | "perl", [script, ..])
+                if script.starts_with('/') && !script.contains("${") =>
+            {
+                accessat(CWD, script, Access::READ_OK, AtFlags::EACCESS)
+                    .map_err(|error| format!("the script {script:?} cannot be read: {error}"))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns the program that `env` would start, and its arguments. Returns the whole command if
+    /// it does not use `env`, or if an option or a variable may change which program is started.
+    fn without_env(&self) -> (&str, &[String]) {
+        let is_skipped =
+            |it: &&String| it.contains('=') && !it.starts_with('-') && !it.starts_with("PATH=");
+        let variables = self.arguments.iter().take_while(is_skipped).count();
+        match &self.arguments[variables..] {
+            [program, arguments @ ..]
+                if self.program.ends_with("/env")
+                    && !program.starts_with('-')
+                    && !program.contains(['=', '$', ' ']) =>
+            {
+                (program, arguments)
+            }
+            _ => (&self.program, &self.arguments),
+        }
+    }
 }
 
 impl fmt::Display for CheckCommand {
@@ -37,19 +96,23 @@ impl Value for CheckCommand {
             |it: &Entry<'_>| it.parsed(|text| (!text.contains('\0')).then(|| text.to_owned()));
         let mut arguments: Vec<String> = elements.iter().map(word).collect::<Option<_>>()?;
         let program = arguments.remove(0);
-        if let Err(why) = check_program(&program) {
+        if let Err(why) = check_path(&program) {
             elements[0].error(why);
+        } else if let Err(why) = check_program(Path::new(&program)) {
+            match entry.report.unusable_program {
+                Severity::Error => elements[0].error(why),
+                Severity::Warning => elements[0].warn(why),
+            }
         }
         Some(CheckCommand { program, arguments })
     }
 }
 
-fn check_program(program: &str) -> Result<(), String> {
+fn check_path(program: &str) -> Result<(), String> {
     let path = Path::new(program);
-    let found = path.metadata();
     // If a whole command line was given as the program, show only its first word, because the rest
     // may be a password.
-    if let Some((first, _)) = program.split_once(' ').filter(|_| found.is_err()) {
+    if let Some((first, _)) = program.split_once(' ').filter(|_| !path.exists()) {
         return Err(format!(
             "there is no program that begins with {first:?} and a space; no shell is used, so \
              write each argument as an element of its own"
@@ -58,10 +121,14 @@ fn check_program(program: &str) -> Result<(), String> {
     if !path.is_absolute() {
         return Err(format!("{program:?} is not an absolute path"));
     }
-    match found {
+    Ok(())
+}
+
+fn check_program(program: &Path) -> Result<(), String> {
+    match program.metadata() {
         Err(error) => Err(format!("{program:?} cannot be run: {error}")),
         Ok(file) if file.is_file() && file.permissions().mode() & 0o111 != 0 => {
-            check_first_line(path).map_err(|why| format!("{program:?} cannot be run: {why}"))
+            check_first_line(program).map_err(|why| format!("{program:?} cannot be run: {why}"))
         }
         Ok(_) => Err(format!(
             "{program:?} is not an executable file; see chmod +x"
@@ -91,6 +158,44 @@ fn check_first_line(path: &Path) -> Result<(), String> {
         }
         _ => Ok(()),
     }
+}
+
+fn find_program(name: &str) -> Result<PathBuf, String> {
+    if name.contains('/') {
+        return Ok(Path::new("/").join(name));
+    }
+    let folders = CheckCommand::PATH;
+    let mut paths = folders.split(':').map(|it| Path::new(it).join(name));
+    let found = paths.find(|it| it.is_file());
+    found.ok_or_else(|| format!("there is no program {name:?} in {folders}"))
+}
+
+/// Returns the dynamic loader that a little-endian ELF binary needs; see elf(5).
+fn loader_of(program: &Path) -> Option<PathBuf> {
+    let file = File::open(program).ok()?;
+    let number = |at: u64, size: usize| {
+        let mut bytes = [0; 8];
+        file.read_exact_at(&mut bytes[..size], at).ok()?;
+        Some(u64::from_le_bytes(bytes))
+    };
+    // The size of an offset, and the positions of the fields that have these names in elf(5).
+    let (size, e_phoff, e_phentsize, e_phnum, p_offset) = match &number(0, 6)?.to_le_bytes()[..6] {
+        b"\x7fELF\x01\x01" => (4, 28, 42, 44, 4),
+        b"\x7fELF\x02\x01" => (8, 32, 54, 56, 8),
+        _ => return None,
+    };
+    let (first, step) = (number(e_phoff, size)?, number(e_phentsize, 2)?);
+    let mut headers = (0..number(e_phnum, 2)?).map(|it| first.saturating_add(it * step));
+    let header = headers.find(|&at| number(at, 4) == Some(libc::PT_INTERP.into()))?;
+    let (mut path, at) = ([0; 256], number(header + p_offset, size)?);
+    file.read_at(&mut path, at).ok()?;
+    Some(
+        CStr::from_bytes_until_nul(&path)
+            .ok()?
+            .to_str()
+            .ok()?
+            .into(),
+    )
 }
 
 impl Show for CheckCommand {

@@ -9,7 +9,7 @@ use std::path::Path;
 use toml::de::DeTable;
 
 use super::environment::Environment;
-use super::problems::{Fault, Problem, Problems, Report};
+use super::problems::{Fault, Problem, Problems, Report, Severity};
 use super::settings::ProcessSettings;
 use super::sockets::OutgoingPorts;
 use super::table::Table;
@@ -40,6 +40,13 @@ pub(crate) fn read_file(path: &Path, env: &Environment) -> Result<Checked, Probl
     read_draft(&file_text(path)?, path, env)
 }
 
+/// Works like [`read_file`], but only warns if a health check's program cannot be run. The
+/// program's file system may be mounted later, and clients can be served without the check.
+pub(crate) fn read_at_start(path: &Path, env: &Environment) -> Result<Checked, Problems> {
+    let (text, outgoing) = (file_text(path)?, OutgoingPorts::of_this_host());
+    load_with(&text, path, env, outgoing.as_ref(), Severity::Warning)
+}
+
 pub(crate) fn file_text(path: &Path) -> Result<String, Problems> {
     let bytes = read_bytes(path).map_err(|sentence| Problem::of_file(path, sentence))?;
     Ok(text::decode(bytes).map_err(|error| error.in_file(path))?)
@@ -48,7 +55,8 @@ pub(crate) fn file_text(path: &Path) -> Result<String, Problems> {
 /// Validates a configuration like [`read_file`], but takes the file's text instead of reading
 /// `path`.
 pub(crate) fn read_draft(text: &str, path: &Path, env: &Environment) -> Result<Checked, Problems> {
-    load_with(text, path, env, OutgoingPorts::of_this_host().as_ref())
+    let outgoing = OutgoingPorts::of_this_host();
+    load_with(text, path, env, outgoing.as_ref(), Severity::Error)
 }
 
 /// A file's inode, size and change time. The stamp changes whenever the file is written or
@@ -110,7 +118,7 @@ pub(super) fn too_large() -> String {
 /// # Errors
 /// Returns all errors and warnings if the text has at least one error.
 pub(crate) fn read_text(text: &str, file: &Path, env: &Environment) -> Result<Checked, Problems> {
-    load_with(text, file, env, None)
+    load_with(text, file, env, None, Severity::Error)
 }
 
 /// Works like [`read_text`], and also warns if the configuration listens on a port in `outgoing`,
@@ -120,6 +128,7 @@ pub(super) fn load_with(
     file: &Path,
     env: &Environment,
     outgoing: Option<&OutgoingPorts>,
+    unusable_program: Severity,
 ) -> Result<Checked, Problems> {
     if text.len() as u64 > MAX_FILE_BYTES {
         return Err(Problem::of_file(file, too_large()).into());
@@ -128,7 +137,8 @@ pub(super) fn load_with(
         let sentence = "is empty; at least ports, expiration and one group are needed";
         return Err(Problem::of_file(file, sentence).into());
     }
-    let report = Report::new(file, text);
+    let mut report = Report::new(file, text);
+    report.unusable_program = unusable_program;
     let config = parse(text, &report).and_then(|values| {
         let top = Table::top(&report, &values);
         report_unknown_keys(&top, "");

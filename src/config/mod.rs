@@ -77,7 +77,9 @@ pub use key_type::KeyType;
 pub use load::MAX_FILE_BYTES;
 #[cfg(test)]
 pub(crate) use load::valid;
-pub(crate) use load::{Checked, FileStamp, file_text, read_draft, read_file, read_text};
+pub(crate) use load::{
+    Checked, FileStamp, file_text, read_at_start, read_draft, read_file, read_text,
+};
 pub use mac_address::MacAddress;
 pub use peer_settings::PeerPorts;
 pub(crate) use peer_settings::PeerSettings;

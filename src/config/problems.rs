@@ -200,6 +200,8 @@ pub(super) struct Report<'a> {
     problems: RefCell<Vec<(usize, Problem)>>,
     not_shown: Cell<usize>,
     errors: Cell<usize>,
+    /// Whether a health check's program that cannot be run is an error or a warning.
+    pub unusable_program: Severity,
 }
 
 impl<'a> Report<'a> {
@@ -212,6 +214,7 @@ impl<'a> Report<'a> {
             problems: RefCell::default(),
             not_shown: Cell::new(0),
             errors: Cell::new(0),
+            unusable_program: Severity::Error,
         }
     }
 

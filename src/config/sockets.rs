@@ -318,6 +318,7 @@ impl OutgoingPorts {
 
 #[cfg(test)]
 mod tests {
+    use crate::config::problems::Severity;
     use std::path::Path;
 
     use super::super::environment::Environment;
@@ -350,7 +351,8 @@ mod tests {
         let outgoing = OutgoingPorts::parse(range, reserved).unwrap();
         let text = format!("{text}\nexpiration = 10\n[groups.0]\nportmap = \"192.0.2.1\"\n");
         let environment = Environment::default();
-        let loaded = load::load_with(&text, Path::new("a.toml"), &environment, Some(&outgoing));
+        let (file, severity) = (Path::new("a.toml"), Severity::Error);
+        let loaded = load::load_with(&text, file, &environment, Some(&outgoing), severity);
         let warnings = loaded.unwrap().warnings;
         warnings.iter().map(ToString::to_string).collect()
     }

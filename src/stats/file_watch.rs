@@ -73,6 +73,9 @@ impl FileWatch {
 
 fn compare(path: &Path, environment: &Environment, running: &ProcessSettings) -> Option<String> {
     let how = match config::read_file(path, environment) {
+        Err(_) if config::read_at_start(path, environment).is_ok() => {
+            "and a reload would fail".to_owned()
+        }
         Err(_) => "and a reload or restart would fail".to_owned(),
         Ok(file) => {
             let changes = config::changes(running, &file.config);

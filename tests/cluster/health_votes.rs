@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::support::cluster::{ClusterConfig, TestCluster, api};
+use crate::support::cluster::{ClusterConfig, TestCluster, api, network};
 use crate::support::eventually;
 
 const ALL: [usize; 3] = [1, 2, 3];
@@ -123,4 +123,21 @@ fn a_server_is_out_if_and_only_if_most_nodes_cannot_reach_it() {
         cluster.timeline.outage_ends(group);
     }
     cluster.assert_one_group_per_key();
+}
+
+#[test]
+#[ignore = "needs root"]
+fn nodes_that_cannot_start_a_program_do_not_vote() {
+    let passes = tempfile::NamedTempFile::new().unwrap();
+    let (mac, path) = (network::mac(1), passes.path().to_owned());
+    let keys = format!(
+        "command = ['/bin/sh', '-c', 'ip link | grep -qi {mac} || exit 127; test -e {path:?}']\n\
+         interval = 1\nfall = 1\nrise = 1"
+    );
+    let config = ClusterConfig::new(&ALL, 4).with(|it| it.check(DRAINS, &keys));
+    let cluster = TestCluster::started_with(config, 3);
+    std::fs::remove_file(&path).unwrap();
+    cluster.wait_status(&ALL, DRAINS, "Draining");
+    std::fs::write(&path, "").unwrap();
+    cluster.wait_status(&ALL, DRAINS, "Up");
 }

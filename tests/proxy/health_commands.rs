@@ -132,10 +132,8 @@ fn a_program_that_cannot_start_takes_no_group_out() {
             .check(0, &format!("fall = 1\ncommand = {command}"))
     };
     for (command, why) in [
-        (&*format!("[{script:?}]"), "chmod +x"),
         ("['true']", "not an absolute path"),
         ("['/bin/true now']", "no shell"),
-        ("['/bin/missing']", "cannot be run"),
         ("[]", "expected an array"),
         ("['/bin/true']\ntls = true", "no send steps, tls"),
         ("['/bin/true']\nsteps = [{ send = 'a' }]", "no send steps"),
@@ -149,6 +147,61 @@ fn a_program_that_cannot_start_takes_no_group_out() {
         .log
         .wait("the cause", |line| line.contains("must begin with #!"));
     probe.fleet.served_by(0, 5280);
+}
+
+#[test]
+fn a_start_and_an_upgrade_accept_a_program_that_comes_later() {
+    let probe = Probe::new();
+    let program = probe.directory.path().join("program");
+    let keys = format!("command = [{program:?}]\nfall = 1\ninterval = 0.2");
+    let settings = probe.fleet.settings.clone().check(0, &keys);
+    let mut proxy = Proxy::start(&settings);
+    for why in ["cannot be run", "chmod +x"] {
+        proxy.upgrade();
+        proxy.log.wait("the warning", |it| {
+            it.contains("warning: ") && it.contains(why)
+        });
+        probe.fleet.served_by(0, 5280);
+        for command in ["check", "reload"] {
+            let output = proxy.subcommand(&[command]);
+            assert!(output.code == 1 && output.text.contains(why), "{output:?}");
+        }
+        fs::write(&program, "").unwrap();
+    }
+    fs::remove_file(&program).unwrap();
+    std::os::unix::fs::symlink("/bin/false", &program).unwrap();
+    wait_check_error(&proxy, "exited with 1");
+}
+
+#[test]
+fn a_program_that_another_cannot_start_is_a_warning_and_starts_no_backup() {
+    let (fleet, directory) = (Fleet::on_ports(2, &[5280]), tempfile::tempdir().unwrap());
+    let no_loader = directory.path().join("program");
+    let mut binary = fs::read("/bin/true").unwrap();
+    let at = binary.windows(4).position(|it| it == b"/ld-").unwrap();
+    binary[at + 1] = b'x';
+    fs::write(&no_loader, binary).unwrap();
+    fs::set_permissions(&no_loader, fs::Permissions::from_mode(0o755)).unwrap();
+    for (command, warning) in [
+        ("'/usr/bin/env', 'A=1', 'absent'", Some("no program")),
+        ("'/usr/bin/env', '/etc/passwd'", Some("chmod +x")),
+        (
+            &format!("'/usr/bin/env', {no_loader:?}"),
+            Some("its loader"),
+        ),
+        ("'/bin/sh', '/absent'", Some("the script")),
+        ("'/usr/bin/env', 'PATH=/opt', 'absent'", None),
+        ("'/bin/sh', '-c', 'absent'", None),
+    ] {
+        let keys = format!("command = [{command}]\nfall = 1\ninterval = 99");
+        let settings = fleet.settings.clone().check(0, &keys);
+        let proxy = Proxy::start(&settings.group_set(1, "backup", true));
+        wait_check(&proxy, |target| target["last_result"] == "not_run");
+        assert_eq!(fleet.served_by(0, 5280), "g0", "{command}");
+        let text = proxy.subcommand(&["check"]).text;
+        assert_eq!(text.contains("cannot start"), warning.is_some(), "{text}");
+        assert!(text.contains(warning.unwrap_or("is valid")), "{text}");
+    }
 }
 
 #[test]

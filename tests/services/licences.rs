@@ -105,3 +105,33 @@ fn users_get_a_server_with_a_free_seat_and_holders_stay() {
         assert!(start(1).has_seat());
     });
 }
+
+#[test]
+fn the_seat_check_counts_free_seats_and_passes_exit_codes_on() {
+    let script = EXAMPLE.split("'''").nth(1).unwrap();
+    let run = |lmutil: &str| {
+        let mut shell = std::process::Command::new("/bin/sh");
+        shell.args(["-c", &format!("lmutil() {{ {lmutil}; }}{script}")]);
+        shell.output().unwrap()
+    };
+    let full = "(Total of 5 licenses issued;  Total of 5 licenses in use)";
+    let reserved =
+        "\t2 RESERVATIONs for GROUP a (lic1/27000)\n\t1 RESERVATION for USER b (lic1/27000)";
+    for (report, free) in [
+        (full, 0),
+        (&format!("{full}\n{reserved}"), 3),
+        (
+            "(Total of 1 license issued;  Total of 0 licenses in use)",
+            1,
+        ),
+        ("(Uncounted, node-locked)", 1),
+        ("(Error: 2 licenses, unsupported by licensed server)", 0),
+    ] {
+        let output = run(&format!("echo 'Users of solver:  {report}'"));
+        let text = String::from_utf8(output.stdout).unwrap();
+        assert_eq!(text, format!("free seats: {free}\n"), "{report}");
+    }
+    for code in [126, 127] {
+        assert_eq!(run(&format!("return {code}")).status.code(), Some(code));
+    }
+}

@@ -110,6 +110,12 @@ impl CheckedTarget {
 }
 
 impl Check {
+    /// Returns whether the check's program could not be started in the last run of every target.
+    pub(super) fn lacks_program(&self) -> bool {
+        let mut reasons = self.targets.iter().map(CheckedTarget::not_started);
+        !self.targets.is_empty() && reasons.all(|it| matches!(it, Some(NotRun::Command(_))))
+    }
+
     /// Returns whether the verdict and the last runs on this node all find the server working. A
     /// target that is never checked, such as a listener of this process, is ignored.
     fn passes(&self) -> bool {

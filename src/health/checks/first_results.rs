@@ -19,6 +19,8 @@ pub(super) fn after(before: FirstCheck, outcome: &Outcome) -> FirstCheck {
         (FirstCheck::Passed, _) | (_, Outcome::Passed | Outcome::NotRun(NotRun::OwnListener)) => {
             FirstCheck::Passed
         }
+        // A program that is missing on this host must not send clients to a backup.
+        (_, Outcome::NotRun(NotRun::Command(_))) => FirstCheck::Passed,
         (_, Outcome::NotRun(NotRun::Paused(_))) => before, // the check is repeated at once
         (_, Outcome::Failed(_) | Outcome::NotRun(_)) => FirstCheck::Failed,
     }

@@ -275,11 +275,13 @@ impl Checks {
         Some(change)
     }
 
-    /// Returns the state of every check according to this node's own results.
+    /// Returns the state of every check according to this node's own results. A check whose program
+    /// cannot be started here is left out, so that its old state does not outvote other nodes.
     pub fn states(&self) -> BTreeMap<CheckKey, CheckState> {
         let groups = self.groups.iter();
         let checks = groups.flat_map(|(&id, group)| group.checks.iter().map(move |it| (id, it)));
         checks
+            .filter(|(_, check)| !check.lacks_program())
             .map(|(group, check)| (self.cluster_ids.key(group, check), check.state()))
             .collect()
     }

@@ -3,7 +3,7 @@
 
 use std::io::{self, ErrorKind, PipeReader, PipeWriter, Read};
 use std::os::unix::process::{CommandExt, ExitStatusExt};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command, ExitStatus, Stdio};
 use std::thread;
 use std::time::Duration;
 
@@ -17,7 +17,9 @@ use crate::config::{CheckCommand, Pattern, Protocol, Step, TargetAddr, quoted_by
 use crate::net::address::Endpoint;
 use crate::net::sys;
 
-const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+/// The exit codes with which shells, `env` and the dynamic loader report that they could not start
+/// a program.
+const NOT_STARTED: [i32; 2] = [126, 127];
 
 /// The maximum output that is read from a check's program. A program that writes more is killed.
 const MAX_OUTPUT_BYTES: usize = 1024 * 1024;
@@ -65,11 +67,12 @@ impl CommandProbe {
         });
         let (child, output) = match started {
             Ok(started) => started,
-            Err(error) => return Outcome::NotRun(NotRun::Command(why_not_started(&error))),
+            Err(error) => return Outcome::NotRun(why_not_started(&error)),
         };
         let mut program = Program::new(child, output);
         let has_ended = program.await_end(deadline);
         let (status, output) = (children::finish(program.child), program.output);
+        let code = status.as_ref().ok().and_then(ExitStatus::code);
         let what = match status.map(|it| (it.code(), it.signal())) {
             _ if output.len() > MAX_OUTPUT_BYTES => {
                 format!("wrote more than {} KiB", MAX_OUTPUT_BYTES / 1024)
@@ -83,10 +86,16 @@ impl CommandProbe {
             Ok((None, signal)) => format!("was killed by signal {}", signal.unwrap_or_default()),
             Err(error) => return Outcome::NotRun(NotRun::Command(error.to_string())),
         };
-        Outcome::Failed(Failure::Command(match output.trim_ascii() {
+        let why = match output.trim_ascii() {
             [] => what,
             output => format!("{what}: {}", quoted_bytes(output)),
-        }))
+        };
+        // Interpreters have no common exit code for a missing script, so look for the script.
+        if code.is_some_and(|it| NOT_STARTED.contains(&it) || self.command.check_script().is_err())
+        {
+            return Outcome::NotRun(NotRun::Command(why));
+        }
+        Outcome::Failed(Failure::Command(why))
     }
 
     /// Returns the first expected pattern that is missing from `output`, or `None` if all are
@@ -121,7 +130,10 @@ impl CommandProbe {
         });
         let mut command = Command::new(&self.command.program);
         command.args(expanded).current_dir("/").process_group(0);
-        command.env_clear().env("PATH", PATH).envs(variables);
+        command
+            .env_clear()
+            .env("PATH", CheckCommand::PATH)
+            .envs(variables);
         command
             .stdin(Stdio::null())
             .stdout(output.try_clone()?)
@@ -130,15 +142,18 @@ impl CommandProbe {
     }
 }
 
-fn why_not_started(error: &io::Error) -> String {
+fn why_not_started(error: &io::Error) -> NotRun {
     let hint = match Errno::from_io_error(error) {
+        Some(errno @ (Errno::AGAIN | Errno::NOMEM | Errno::MFILE | Errno::NFILE)) => {
+            return NotRun::Local(errno);
+        }
         Some(Errno::NOENT) => {
-            "; a script also needs the interpreter of its first line, and Unix line ends"
+            "; a binary also needs its loader, and a script its interpreter and Unix line ends"
         }
         Some(Errno::NOEXEC) => "; a script must begin with #!, without a byte-order mark",
         _ => "",
     };
-    format!("{error}{hint}")
+    NotRun::Command(format!("{error}{hint}"))
 }
 
 /// Starts the program without capabilities or inherited file descriptors.

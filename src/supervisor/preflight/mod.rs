@@ -16,10 +16,11 @@ use std::path::{Path, PathBuf};
 use std::{fs, iter};
 
 use rustix::fs::{major, minor, statvfs};
+use rustix::io::Errno;
 
 use super::files::{self, Folder};
 use super::start::workers;
-use crate::config::{self, Environment, ProcessSettings, StateDir};
+use crate::config::{self, Environment, HealthCheck, ProcessSettings, StateDir};
 use crate::control::ControlSocket;
 use crate::control::pid_file::PidFile;
 use crate::groups::saved_groups::SavedGroups;
@@ -79,6 +80,7 @@ pub(crate) fn problems(
     lines.extend(full_disks(config, environment));
     lines.extend(service.as_its_user(|has_its_rights| {
         let mut lines = unusable_files(config, environment, has_its_rights);
+        lines.extend(unusable_programs(config, has_its_rights));
         if has_its_rights {
             let pid_folder = pid_folder(environment, state, &service);
             lines.extend(files::unwritable(
@@ -129,15 +131,27 @@ fn unusable_files(
     errors.iter().map(ToString::to_string).collect()
 }
 
+fn health_checks(config: &ProcessSettings) -> impl Iterator<Item = &HealthCheck> {
+    let groups = config.groups.iter().map(|it| &**it);
+    groups
+        .chain(&config.group_models)
+        .flat_map(|it| &it.healthchecks)
+}
+
+/// Returns a warning for each health check's program that cannot be started. Permissions count only
+/// if this thread has the service's access rights (`has_its_rights`).
+fn unusable_programs(config: &ProcessSettings, has_its_rights: bool) -> BTreeSet<String> {
+    health_checks(config)
+        .filter_map(|it| it.command.as_ref()?.check_startable().err())
+        .filter(|why| has_its_rights || !why.ends_with(&Errno::ACCESS.to_string()))
+        .map(|why| format!("a health check cannot start: {why}"))
+        .collect()
+}
+
 /// Returns a warning for each TLS key file or `peer_secret_file` that all users of this host can
 /// read.
 fn world_readable_secrets(config: &ProcessSettings) -> BTreeSet<String> {
-    let groups = config
-        .groups
-        .iter()
-        .map(|it| &**it)
-        .chain(&config.group_models);
-    let checks = groups.flat_map(|it| &it.healthchecks);
+    let checks = health_checks(config);
     let keys = checks.filter_map(|it| it.tls.key_file.as_ref().or(it.tls.cert_file.as_ref()));
     let is_open =
         |path: &&PathBuf| fs::metadata(path).is_ok_and(|it| it.mode() & libc::S_IROTH != 0);
