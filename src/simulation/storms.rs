@@ -89,6 +89,15 @@ fn senders_in_a_full_table_displace_no_open_connection() {
 
 #[test]
 #[ignore = "takes long"]
+fn hang_ups_release_no_stick_with_an_open_connection() {
+    assert_kept(Odds {
+        hangs_up: true,
+        ..STORMY
+    });
+}
+
+#[test]
+#[ignore = "takes long"]
 fn nodes_that_wake_from_a_pause_send_no_key_to_another_group() {
     assert_kept(PAUSES);
 }
