@@ -11,6 +11,7 @@ mod config;
 mod diagnosis;
 mod evacuation;
 mod examples;
+mod layouts;
 mod new_clients;
 mod operators;
 mod outages;

@@ -16,6 +16,7 @@ use crate::config::environment::Instance;
 use crate::control::ConnectionsFilter;
 use crate::control::command::ExplainQuery;
 use crate::control::order::Order;
+use crate::control::rebalance::Rebalance;
 
 /// Returns the text at the end of `--help`: examples, exit codes and environment variables.
 fn after_help() -> String {
@@ -241,6 +242,16 @@ Examples:
         #[arg(long)]
         close: bool,
     },
+    /// Even out the load: give each group that takes new clients its share by weight
+    ///
+    /// Moves as few clients as possible, those first who have been idle longest. Groups that an operator
+    /// or the file has drained give up their clients. Groups that fail a health check keep theirs.
+    #[command(after_help = "\
+Examples:
+  tcpffee sticks rebalance --dry-run
+  tcpffee sticks rebalance --idle 5m
+  tcpffee sticks rebalance --close --limit 100")]
+    Rebalance(Rebalance),
     /// Print all sticks in the format of `sticks import`: one line per stick, with key, group and
     /// seconds left
     Export,

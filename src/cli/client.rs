@@ -63,8 +63,13 @@ impl RunningProcess {
     /// Sends a command, and prints its progress and its result.
     pub fn order(&self, command: Command) -> Result<ExitCode, Failure> {
         let response = self.request(command, &mut |progress| print(&progress.text))?;
-        self.lines(&response).iter().for_each(|line| print(line));
-        Ok(ExitCode::from(response.exit))
+        Ok(self.print_result(&response))
+    }
+
+    /// Prints the final response of a command, and returns its exit code.
+    pub fn print_result(&self, response: &Response) -> ExitCode {
+        self.lines(response).iter().for_each(|line| print(line));
+        ExitCode::from(response.exit)
     }
 
     /// Inserts the user's `--name` or `--state` option into every `tcpffee` command that `text`

@@ -40,6 +40,7 @@ pub fn main() -> ExitCode {
         } => match task {
             SticksTask::Remove { key } => send(Order::SticksRemove { key }),
             SticksTask::Move { key, group, close } => send(Order::SticksMove { key, group, close }),
+            SticksTask::Rebalance(arguments) => cli::rebalance::rebalance(&state, arguments),
             SticksTask::Export => cli::export::export(&state),
             SticksTask::Import(import) => cli::import::import(&state, &import),
         },

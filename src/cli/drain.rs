@@ -11,7 +11,7 @@ use super::orders::order_groups;
 use super::output::{duration, escaped, print, print_error};
 use crate::config::StateDir;
 use crate::control::command::Command;
-use crate::control::order::Order;
+use crate::control::order::{Order, time};
 use crate::stats::remaining::Remaining;
 use crate::util::counted;
 
@@ -45,13 +45,6 @@ pub struct Drain {
     /// Give up waiting after this time, such as 90 or 5m, and exit with 1; the group stays Draining
     #[arg(long, value_name = "SECONDS", requires = "wait", value_parser = time, value_hint = ValueHint::Other)]
     timeout: Option<Duration>,
-}
-
-fn time(text: &str) -> Result<Duration, &'static str> {
-    let ms = crate::config::milliseconds(text)
-        .or_else(|| crate::config::milliseconds(&format!("{text}s")));
-    ms.map(Duration::from_millis)
-        .ok_or("expected seconds, or a time such as 5m")
 }
 
 /// Drains a group, or all groups of a `--host`. With `--wait`, waits until they have no clients

@@ -42,7 +42,7 @@ fn text(answer: &Value) -> String {
     let (services, mut lines) = (list(answer, "services"), Vec::new());
     for service in services {
         lines.push(title(&answer["client"], service));
-        let is_unused = ["sticks", "connections", "failures"]
+        let is_unused = ["sticks", "connections", "failures", "history"]
             .iter()
             .all(|it| list(service, it).is_empty());
         if services.len() <= FEW_SERVICES || !is_unused || service["outcome"] != "served" {
@@ -89,6 +89,7 @@ fn details(service: &Value) -> Vec<String> {
     let parts = [
         ("now", rows("now", cell)),
         ("stick", rows("sticks", stick)),
+        ("before", rows("history", former_group)),
         ("open", open),
         ("failed", rows("failures", failure)),
         ("advice", rows("advice", cell)),
@@ -151,5 +152,14 @@ fn failure(failed: &Value) -> String {
         times.unwrap_or_default(),
         route(failed),
         cell(&failed["cause"])
+    )
+}
+
+fn former_group(left: &Value) -> String {
+    let [key, group, cause] = ["key", "group", "cause"].map(|it| cell(&left[it]));
+    let who = if key.contains('/') { &key } else { "it" };
+    format!(
+        "{} ago {who} left {group}: {cause}",
+        duration(number(left, "ago_seconds"))
     )
 }

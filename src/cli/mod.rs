@@ -17,6 +17,7 @@ pub(crate) mod import; // tcpffee sticks import
 mod orders; // `reload --dry-run`, and drain, disable or enable with `--host`
 mod output; // prints lines, tables, sizes and times
 mod pages; // fetches and prints long lists page by page
+mod rebalance; // `tcpffee sticks rebalance`
 mod run; // tcpffee run
 mod status; // tcpffee status
 pub(crate) mod sticks; // tcpffee sticks

@@ -151,7 +151,8 @@ settings! {
         /// Time over which the group's share of new clients rises to `weight`, after the group has
         /// recovered or a reload has added it.
         ///
-        /// The share starts at 1% of `weight` and rises evenly, with any `balance`. In a cluster,
+        /// The share starts at 1% of `weight` and rises evenly, with any `balance`. Afterwards the
+        /// group catches up with at most 1.5 times its share. In a cluster,
         /// each node measures the time from when it saw the group Up. A node that has just started,
         /// or has no leader, gives the full share at once.
         slow_start: Option<Duration> = seconds(1, DAY_MS), Unset("none"), "60", Live, scope Inherited;

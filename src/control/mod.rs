@@ -20,6 +20,7 @@ pub(crate) mod import; // the requests of `tcpffee sticks import`
 mod lines; // reads lines from a stream, with a length limit and a deadline
 pub(crate) mod order; // the commands that change something in the process
 pub mod pid_file; // finds the running process, and keeps a second one from starting
+pub(crate) mod rebalance; // the requests of `sticks rebalance`
 mod server; // the control socket of the running process
 pub(crate) mod stick_line; // the line format of stick exports and imports
 

@@ -4,11 +4,14 @@
 //! over the control socket as JSON, and carried out by the supervisor. Signals are turned into
 //! orders too.
 
+use std::time::Duration;
+
 use clap::ValueHint;
 use crossbeam_channel::{Receiver, Sender, bounded};
 use serde::{Deserialize, Serialize};
 
 use super::import::ImportStep;
+use super::rebalance::RebalanceStep;
 use super::{EXIT_FAILED, Response, ResponseKind};
 use crate::groups::Groups;
 use crate::proxy::Selection;
@@ -134,6 +137,9 @@ pub(crate) enum Order {
     /// One step of `tcpffee sticks import`.
     #[command(skip)]
     SticksImport(ImportStep),
+    /// One step of `tcpffee sticks rebalance`.
+    #[command(skip)]
+    SticksRebalance(RebalanceStep),
     /// `tcpffee connections close`: reset this node's connections that match the filter.
     #[command(skip)]
     ConnectionsClose(ConnectionsFilter),
@@ -190,6 +196,7 @@ impl std::fmt::Display for Order {
             Order::SticksMove { key, group, close } => {
                 write!(f, "sticks move {key} {group}{}", option(close, " --close"))
             }
+            Order::SticksRebalance(_) => f.write_str("sticks rebalance"),
             Order::SticksImport(_) => f.write_str("sticks import"),
             Order::ConnectionsClose(filter) => write!(f, "connections close{filter}"),
             Order::ClusterForm { yes } => write!(f, "cluster form{}", option(yes, " --yes")),
@@ -238,6 +245,14 @@ impl std::fmt::Display for ConnectionsFilter {
 /// Parses the value of `--ip` that a command has sent to the running process.
 pub(crate) fn address_filter(text: &str) -> Result<AddressFilter, String> {
     AddressFilter::parse(text).map_err(|expected| format!("{text:?} found, expected {expected}"))
+}
+
+/// Parses a time on the command line. A number without a unit means seconds.
+pub(crate) fn time(text: &str) -> Result<Duration, &'static str> {
+    let ms = crate::config::milliseconds(text)
+        .or_else(|| crate::config::milliseconds(&format!("{text}s")));
+    ms.map(Duration::from_millis)
+        .ok_or("expected seconds, or a time such as 5m")
 }
 
 /// Validates the value of `--ip` on the command line, and returns it unchanged.

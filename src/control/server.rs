@@ -367,7 +367,7 @@ impl Server {
             }
         };
         // Do not log the steps of an import. There are many, and the import logs its own result.
-        if !matches!(order, Order::SticksImport(_)) {
+        if !matches!(order, Order::SticksImport(_) | Order::SticksRebalance(_)) {
             log::info!("`{order}` received by the control socket");
         }
         let (reply, responses) = Reply::new();

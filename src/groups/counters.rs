@@ -230,6 +230,11 @@ impl GroupCounters {
         );
     }
 
+    /// Records that the group has as many clients as the others, after its slow start.
+    pub(crate) fn note_caught_up(&self) {
+        note_change(self.up_since_ms.swap(0, Ordering::Relaxed), 0);
+    }
+
     /// Takes over the start times of the group's `drain_timeout` and slow start from the old
     /// process at an upgrade.
     pub(super) fn set_times(&self, draining_since: Option<Millis>, up_since: Option<Millis>) {

@@ -267,6 +267,14 @@ impl Group {
         })
     }
 
+    /// Returns whether any target has recently failed clients, by a failed connect, silence or hang-ups.
+    pub(crate) fn fails_clients(&self, now: Millis) -> bool {
+        self.hanging_up(now).next().is_some()
+            || self
+                .failed_targets()
+                .any(|(.., it)| is_recent(Some(it.at), now))
+    }
+
     /// Returns why a new client of `port` should prefer other groups, or `None` if it should not. `key`
     /// returns the hash of the client's key.
     pub(crate) fn doubt(&self, port: Port, key: impl Fn() -> u64, now: Millis) -> Option<Doubt> {

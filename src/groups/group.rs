@@ -19,7 +19,7 @@ use crate::util::clock::Millis;
 /// The number of parts into which one unit of weight is divided, so that a slow start can raise a
 /// weight gradually. It is a power of two, so that scaling changes no comparison of weights, even
 /// in floating point.
-pub(super) const PARTS: u64 = 1024;
+pub(crate) const PARTS: u64 = 1024;
 
 /// A group with its settings, targets and status. Each reload builds a new `Group`.
 #[derive(Debug)]
@@ -158,6 +158,11 @@ impl Group {
         let (left, over) = (left.as_millis(), rising.as_millis().max(1));
         let part = u128::from(whole) * over.saturating_sub(left) / over;
         u64::try_from(part).unwrap_or(whole).max(whole / 100)
+    }
+
+    /// Returns whether the group is in its slow start, or has not caught up with the other groups since.
+    pub(crate) fn is_catching_up(&self) -> bool {
+        self.slow_start.is_some() && self.counters.up_since().is_some()
     }
 
     /// Returns the time left in the group's slow start, or `None` if the group has its full weight.

@@ -46,7 +46,7 @@ pub use counters::{GroupCounters, GroupRegistry};
 pub(crate) use changes::status_version;
 pub(crate) use failures::{Doubt, FAILURE_LASTS};
 pub use group::Group;
-use group::PARTS;
+pub(crate) use group::PARTS;
 pub use handover::HandedGroup;
 pub(crate) use misses::Miss;
 pub(crate) use pools::{Lineup, Pool, ServicePools};

@@ -18,7 +18,6 @@ use super::changes::status_version;
 use super::ranking::{Measure, Ranking};
 use super::{Group, Groups, PARTS, Status, StickId};
 use crate::config::{ClientPattern, Closeness, GroupId};
-use crate::util::clock::Millis;
 use crate::util::locks::Lock;
 
 /// The groups of one service, divided into pools by their `clients` setting. Groups are stored as
@@ -131,7 +130,7 @@ impl ServicePools {
 pub(crate) struct Pool {
     /// The pool's id: a hash of its `clients` entry, so that the id stays the same across reloads.
     /// It is 0 for the pool of the groups without `clients`.
-    id: u64,
+    pub id: u64,
     groups: Vec<usize>,
     lineup: ArcSwap<Lineup>,
     /// The tree that ranks the pool's groups by load. It is built on first use, and only for a pool
@@ -148,10 +147,8 @@ pub(crate) struct Lineup {
     pub has_up: bool,
     /// The groups that take new clients, sorted by group id.
     pub members: Vec<Member>,
-    /// The members that are in their slow start. The field `ends_at` holds the time at which the
-    /// first of these slow starts ends.
+    /// The members that are in their slow start, or are catching up after it.
     pub starting: Vec<Member>,
-    ends_at: Option<Millis>,
     /// The sum of all members' full weights, in the unit of [`Group::parts`].
     pub parts: u64,
 }
@@ -175,14 +172,9 @@ impl Pool {
     /// Returns the pool's groups that take new clients, and rebuilds the cached list if it is
     /// outdated. `narrow` receives the groups that are Up, and removes those that must not get new
     /// clients.
-    pub fn lineup(
-        &self,
-        groups: &Groups,
-        now: Millis,
-        narrow: fn(&mut Vec<&Group>),
-    ) -> Guard<Arc<Lineup>> {
+    pub fn lineup(&self, groups: &Groups, narrow: fn(&mut Vec<&Group>)) -> Guard<Arc<Lineup>> {
         let (version, known) = (status_version(), self.lineup.load());
-        if known.version == version && known.ends_at.is_none_or(|at| now < at) {
+        if known.version == version {
             return known;
         }
         let all = || self.groups.iter().map(|&index| &groups.list[index]);
@@ -206,9 +198,8 @@ impl Pool {
             };
             lineup.members.push(member);
             lineup.parts += member.parts;
-            if let Some(left) = group.slow_start_left(now) {
+            if group.is_catching_up() {
                 lineup.starting.push(member);
-                lineup.ends_at = lineup.ends_at.into_iter().chain([now + left]).min();
             }
         }
         let lineup = Arc::new(lineup);

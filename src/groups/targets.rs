@@ -221,6 +221,20 @@ impl Targets {
         })
     }
 
+    /// Returns whether there is a usable target for every listening port that `other` has a target for.
+    pub fn covers(&self, other: &Targets) -> bool {
+        other.ranges.iter().all(|wanted| {
+            let usable = |number| {
+                self.range_of(wanted.port(number))
+                    .filter(|it| it.first.has_endpoint())
+            };
+            let mut adjacent = std::iter::successors(usable(wanted.ports.first), |it| {
+                usable(it.ports.last.checked_add(1)?)
+            });
+            adjacent.any(|it| it.ports.last >= wanted.ports.last)
+        })
+    }
+
     /// Returns the number of listening ports that have a target.
     pub fn count(&self) -> usize {
         self.ranges.iter().map(|it| it.ports.count()).sum()

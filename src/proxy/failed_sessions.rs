@@ -15,15 +15,13 @@ use foldhash::quality::RandomState;
 use super::End;
 use crate::config::ServiceId;
 use crate::net::address::{Endpoint, Port};
-use crate::stick_table::{ClientIp, Key, KeyParts};
+use crate::stick_table::{ClientIp, Key};
 use crate::util::locks::Lock;
 
 const LISTS: usize = 256;
 const MAX_IN_LIST: usize = 64;
 const MAX_OF_SOURCE: usize = 32;
 const MAX_OF_CLIENT: usize = 8;
-/// The maximum number of bytes stored of the key part that comes from the client's first message.
-const MAX_MESSAGE_BYTES: usize = 128;
 
 /// A record of a failed connection or UDP session. `count` includes earlier sessions of the same
 /// client that failed in the same way.
@@ -43,14 +41,8 @@ pub(crate) struct FailedSession {
 }
 
 impl FailedSession {
-    /// Builds the key to store in a record, with its message part cut to `MAX_MESSAGE_BYTES`.
-    pub(super) fn short_key(parts: KeyParts<'_>) -> Key {
-        let message = parts.message.map(shortened);
-        KeyParts { message, ..parts }.to_key()
-    }
-
     pub fn has_message(&self, message: &[u8]) -> bool {
-        self.key.as_ref().parts().message == Some(shortened(message))
+        self.key.as_ref().parts().has_short_message(message)
     }
 
     pub fn service(&self) -> ServiceId {
@@ -69,10 +61,6 @@ impl FailedSession {
         self.has_client_of(other)
             && (self.port, &self.target, &self.cause) == (other.port, &other.target, &other.cause)
     }
-}
-
-fn shortened(message: &[u8]) -> &[u8] {
-    &message[..message.len().min(MAX_MESSAGE_BYTES)]
 }
 
 pub(crate) struct FailedSessions {
@@ -136,6 +124,7 @@ mod tests {
     use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
     use super::*;
+    use crate::stick_table::KeyParts;
 
     fn failed(ip: impl Into<IpAddr>, port: u16, message: &[u8]) -> FailedSession {
         let (service, address, message) = (None, None, Some(message));
@@ -143,11 +132,12 @@ mod tests {
             time: SystemTime::now(),
             count: 1,
             client: SocketAddr::new(ip.into(), 40_000),
-            key: FailedSession::short_key(KeyParts {
+            key: KeyParts {
                 service,
                 address,
                 message,
-            }),
+            }
+            .to_short_key(),
             port: Port::Tcp(port),
             group: None,
             target: None,
@@ -185,6 +175,6 @@ mod tests {
         (0..40_000).for_each(|it| kept.add(failed(Ipv4Addr::from(it), 1, &long)));
         let all = kept.find(|it| it.has_message(&long));
         assert_eq!(all.len(), LISTS * MAX_IN_LIST);
-        assert_eq!(all[0].key.slice.as_ref().unwrap().len(), MAX_MESSAGE_BYTES);
+        assert_eq!(all[0].key.slice.as_ref().unwrap().len(), 128);
     }
 }

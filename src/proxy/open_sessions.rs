@@ -62,6 +62,8 @@ pub(crate) struct OpenSession {
     pub idle: Duration,
     /// The number of bytes sent to the target, and the number sent to the client.
     pub bytes: (u64, u64),
+    /// Whether the client has closed its side after waiting in vain for the server's first byte.
+    pub is_given_up: bool,
 }
 
 /// The error when a worker does not respond in time, or is paused for an upgrade or evacuation.

@@ -9,6 +9,7 @@ use log::Level;
 use crate::config::{GroupId, ServiceId, ServiceSettings};
 use crate::groups::state::{self, Reviewer};
 use crate::groups::{Group, Status, StickId};
+use crate::stick_table::history;
 use crate::util::event_log::{EventKind, EventLog};
 use crate::util::locks::Lock;
 
@@ -55,6 +56,7 @@ impl Statuses {
             return;
         };
         let mut logged = self.logged.locked();
+        history::note_group(group);
         self.note_outage(&generation, &group.settings.service);
         if !self.update(&mut logged, group, Some(cause), false) {
             log::log!(target: TARGET, level, "{} stays {}: {cause}", group.title(), group.status());
@@ -74,6 +76,7 @@ impl Statuses {
         for group in generation.groups.iter() {
             self.update(&mut logged, group, None, is_start);
         }
+        history::note_groups(&generation.groups);
         for service in &generation.config.services {
             self.note_outage(generation, service);
         }
@@ -87,6 +90,7 @@ impl Statuses {
             group.counters.note_status(group.status(), now);
             logged.insert(group.stick_id, group.status());
         }
+        history::note_groups(&generation.groups);
         for service in &generation.config.services {
             self.note_outage(generation, service);
         }

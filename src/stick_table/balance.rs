@@ -227,7 +227,7 @@ impl Balancer {
     }
 
     pub fn choose_in_lineup<'g>(&self, rule: Rule, choice: &Choice<'g, '_>) -> Option<&'g Group> {
-        let (pool, lineup) = lineup_for(choice.groups, choice.key, choice.now)?;
+        let (pool, lineup) = lineup_for(choice.groups, choice.key)?;
         let group = |member| pool.group(choice.groups, member);
         match rule {
             _ if lineup.members.len() <= MAX_UNRANKED => {
@@ -322,39 +322,53 @@ impl Balancer {
     }
 
     /// Chooses a group with `best`, but picks a group in slow start only as often as its rising
-    /// weight allows. Without this limit, a group that has just come back would get every new
-    /// client, as it has the least load.
+    /// weight allows. Afterwards the group gets at most 1.5 times its share, until it has caught up.
+    /// Without these limits it would get every new client, as it has the least load.
     ///
-    /// - `among` must include all candidates that are in slow start.
+    /// - `among` must include all candidates that are catching up.
     /// - `whole` returns the sum of all candidates' current weights (`Group::parts`).
     /// - `best` returns the best of the candidates that pass the filter given to it.
     fn with_slow_starts<'g>(
         &self,
-        &Choice { groups, now, .. }: &Choice<'g, '_>,
-        among: impl Iterator<Item = &'g Group>,
+        choice: &Choice<'g, '_>,
+        among: impl Iterator<Item = &'g Group> + Clone,
         whole: impl FnOnce() -> u64,
         best: impl Fn(&dyn Fn(&Group) -> bool) -> Option<&'g Group>,
     ) -> Option<&'g Group> {
-        let starts_slowly = |group: &Group| group.slow_start_left(now).is_some();
-        let mut starting = among.filter(|it| starts_slowly(it)).peekable();
+        let (groups, now) = (choice.groups, choice.now);
+        let has_full_weight = |group: &Group| group.slow_start_left(now).is_none();
+        let mut starting = among.filter(|it| it.is_catching_up()).peekable();
         if starting.peek().is_none() {
             return best(&|_| true);
         }
         let mut allowances = self.allowances.locked();
         let whole = whole().max(1);
-        for group in starting {
+        for group in starting.clone() {
             let share = u128::from(group.parts(now)) * u128::from(WHOLE_KEY) / u128::from(whole);
+            let share = if has_full_weight(group) {
+                share * 3 / 2
+            } else {
+                share
+            };
             let allowance = allowances.entry(group.id).or_insert(0);
             // Cap the group's slow-start credit at two clients, so that it cannot get a burst of
             // clients.
             *allowance = (2 * WHOLE_KEY).min(*allowance + share as u64);
         }
         let has_one = |group: &Group| allowances.get(&group.id) >= Some(&WHOLE_KEY);
-        let chosen = best(&|it| !starts_slowly(it) || has_one(it)).or_else(|| best(&|_| true))?;
+        let chosen = best(&|it| !it.is_catching_up() || has_one(it)).or_else(|| best(&|_| true))?;
         if let Some(allowance) = allowances.get_mut(&chosen.id) {
             *allowance = allowance.saturating_sub(WHOLE_KEY);
         }
-        allowances.retain(|&id, _| groups.get(id).is_some_and(starts_slowly));
+        // A group has caught up if it leaves its whole credit unused, because others have less load.
+        starting
+            .filter(|it| {
+                allowances.get(&it.id) == Some(&(2 * WHOLE_KEY))
+                    && has_full_weight(it)
+                    && choice.accepts(it)
+            })
+            .for_each(|it| it.counters.note_caught_up());
+        allowances.retain(|&id, _| groups.get(id).is_some_and(Group::is_catching_up));
         Some(chosen)
     }
 

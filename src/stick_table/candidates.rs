@@ -97,7 +97,6 @@ pub(super) fn doubt(group: &Group, port: Port, key: KeyRef<'_>, now: Millis) -> 
 pub(super) fn lineup_for<'g>(
     groups: &'g Groups,
     key: KeyRef<'_>,
-    now: Millis,
 ) -> Option<(&'g Pool, Guard<Arc<Lineup>>)> {
     let (service, parts) = (
         key.ip.service(),
@@ -113,15 +112,28 @@ pub(super) fn lineup_for<'g>(
             // Skip the fast path, because two `clients` entries match the client equally well.
             return None;
         }
-        let lineup = pool.lineup(groups, now, keep_first_choice);
+        let lineup = pool.lineup(groups, keep_first_choice);
         if lineup.has_up || groups.service(service).is_some_and(|it| it.strict_clients) {
             return Some((pool, lineup));
         }
     }
     Some((
         &pools.for_anybody,
-        pools.for_anybody.lineup(groups, now, keep_first_choice),
+        pools.for_anybody.lineup(groups, keep_first_choice),
     ))
+}
+
+/// Returns the groups that this new client gets while no connect fails.
+pub(crate) fn first_choice<'g>(groups: &'g Groups, port: Port, key: KeyRef<'_>) -> Vec<&'g Group> {
+    let mut up = up_for(groups, port, key);
+    keep_first_choice(&mut up);
+    up
+}
+
+/// Returns a number that is equal for clients of one service that have the same [`first_choice`], or
+/// `None` if there is no quick way to tell.
+pub(crate) fn pool_id(groups: &Groups, key: KeyRef<'_>) -> Option<u64> {
+    Some(lineup_for(groups, key)?.0.id)
 }
 
 /// Narrows `up` to the groups that new clients get first. Groups that have never passed a health

@@ -23,6 +23,7 @@ mod store; // stores sticks in shards
 mod balance; // chooses the group for a new client
 mod candidates; // finds the groups that may take a new client
 mod counts; // counters of sticks and routing decisions, in total and per group
+pub(crate) mod history; // records when and why clients leave their groups
 mod import; // types for `tcpffee sticks import`
 mod open; // types with which open connections check and update their stick
 pub(crate) mod question; // operators' queries about the open connections of all nodes
@@ -40,7 +41,8 @@ pub(crate) mod tests;
 
 pub(crate) use balance::{possible_groups, successor};
 pub(crate) use candidates::{
-    awaits_first_checks, candidates_for, is_outranked, is_refused_strictly, kept_group,
+    awaits_first_checks, candidates_for, first_choice, is_outranked, is_refused_strictly,
+    kept_group, pool_id,
 };
 pub use counts::Counts;
 pub(crate) use import::{ImportedStick, NotImported};

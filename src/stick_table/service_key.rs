@@ -153,6 +153,25 @@ impl<'k> KeyRef<'k> {
     }
 }
 
+/// Methods for keys in records of bounded size.
+impl KeyParts<'_> {
+    /// Builds the key with only the start of its message part.
+    pub(crate) fn to_short_key(self) -> Key {
+        let message = self.message.map(shortened);
+        KeyParts { message, ..self }.to_key()
+    }
+
+    /// Returns whether this key from [`KeyParts::to_short_key`] has this message part.
+    pub(crate) fn has_short_message(self, message: &[u8]) -> bool {
+        self.message == Some(shortened(message))
+    }
+}
+
+fn shortened(message: &[u8]) -> &[u8] {
+    const MAX_BYTES: usize = 128;
+    &message[..message.len().min(MAX_BYTES)]
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

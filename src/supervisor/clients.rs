@@ -179,7 +179,12 @@ impl Supervisor {
         })
     }
 
-    fn place(&self, key: &Key, group: StickId, close: bool) -> Result<Answers, NotPlaced> {
+    pub(super) fn place(
+        &self,
+        key: &Key,
+        group: StickId,
+        close: bool,
+    ) -> Result<Answers, NotPlaced> {
         let place: &dyn Fn() -> bool = match &self.mode {
             Mode::Standalone { table, .. } => {
                 &|| table.place(key.as_ref(), group, self.clock.now())

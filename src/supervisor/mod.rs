@@ -16,6 +16,7 @@ mod names; // starts the DNS lookups that a configuration needs
 mod orders; // the commands `drain`, `disable` and `enable`
 pub(crate) mod preflight; // `tcpffee check`: finds problems that would prevent a start
 mod process; // gives the group manager access to the proxy and the health checks
+mod rebalance; // the command `sticks rebalance`
 mod reload; // applies a changed configuration
 pub mod signals; // turns Unix signals into stop and reload commands
 mod start; // the sequence of a cold start, and of the start after an upgrade
@@ -87,6 +88,7 @@ pub struct Supervisor {
     names_changed: Receiver<()>,
     groups: GroupManager,
     failover: verdicts::Failover,
+    rebalance: Option<rebalance::Run>,
     event_log: Arc<EventLog>,
     statistics: Arc<Statistics>,
     /// The HTTP server for statistics. It keeps serving while the process stops, until the state is
@@ -126,7 +128,9 @@ impl Supervisor {
             self.poll_groups();
             self.follow_verdicts();
             self.follow_addresses();
-            let needs_polling = self.groups.needs_polling(&self.proxy.in_force().config)
+            self.rebalance.take_if(|it| it.is_abandoned());
+            let needs_polling = self.rebalance.is_some()
+                || self.groups.needs_polling(&self.proxy.in_force().config)
                 || self.failover.needs_polling(&self.proxy.in_force().config)
                 || self.evacuation.needs_polling();
             let address_poll = if !self.pid_file.retry() || needs_polling {
@@ -171,6 +175,7 @@ impl Supervisor {
             | Order::SticksRemove { .. }
             | Order::SticksMove { .. }
             | Order::SticksImport(_)
+            | Order::SticksRebalance(_)
             | Order::ConnectionsClose(_)
                 if is_witness =>
             {
@@ -192,6 +197,10 @@ impl Supervisor {
             }
             Order::SticksImport(step) => {
                 self.import(step, reply);
+                return ControlFlow::Continue(());
+            }
+            Order::SticksRebalance(step) => {
+                self.rebalance(step, reply);
                 return ControlFlow::Continue(());
             }
             Order::ClusterForm { yes } => {

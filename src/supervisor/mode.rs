@@ -170,7 +170,7 @@ impl Mode {
     /// Removes the stick of `key`. Returns the removed stick, or `None` if there was none.
     pub fn remove_stick(&self, key: Key, now: Millis) -> Result<Option<EntryView>, String> {
         match self {
-            Mode::Standalone { table, .. } => Ok(table.remove_stick(key.as_ref(), now)),
+            Mode::Standalone { table, .. } => Ok(table.remove_by_order(key.as_ref(), now)),
             Mode::Clustered(cluster) => {
                 let found = self.table_reader().stick(key.as_ref(), now);
                 match found.filter(|_| cluster.has_entry(&key)) {

@@ -293,6 +293,7 @@ impl<'a> Starting<'a> {
         );
         Ok(Supervisor {
             failover,
+            rebalance: None,
             evacuation,
             proxy,
             health,

@@ -4,8 +4,9 @@ use std::io::Write;
 use std::net::Shutdown;
 use std::time::Duration;
 
-use super::*;
-use crate::support::udp::ONE_WAY;
+use crate::layouts::*;
+use crate::support::udp::{ONE_WAY, UdpServer};
+use crate::support::{client, eventually};
 
 in_both_layouts! {
     hang_ups_of_three_clients_count_and_release_their_sticks,

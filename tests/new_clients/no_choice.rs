@@ -1,7 +1,7 @@
 //! Nobody is refused whom a server could take.
 
-use super::*;
-use crate::support::netns;
+use crate::layouts::*;
+use crate::support::{Backend, eventually, netns};
 
 in_both_layouts! {
     after_an_outage_one_pass_brings_back_each_group_without_an_order,

@@ -1,10 +1,13 @@
-//! The commands about single clients: `connections`, `sticks move`, `sticks import` and `drain --wait`.
+//! The commands about single clients: `connections`, `sticks move`, `sticks import`, `sticks rebalance`
+//! and `drain --wait`, and the history of their moves.
 
 mod cluster;
 mod connections;
 mod drain;
+mod history;
 mod import;
 mod moves;
+mod rebalance;
 
 use std::net::TcpStream;
 

@@ -84,7 +84,7 @@ fn a_client_of_a_full_group_waits_and_is_served_when_a_slot_is_free() {
     }
     assert_eq!(group["places_taken"], 2);
     let health = http::json(proxy.statistics(), "/api/v1/health");
-    let warned = "group 0 is full (max_connections = 2); waiting connections: 1 of at most 1024";
+    let warned = "group 0 is full (max_connections = 2); waiting connections: 1";
     assert!(
         health["warnings"]
             .as_array()

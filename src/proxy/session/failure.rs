@@ -94,10 +94,11 @@ impl<T: Transport> Session<T> {
             time: SystemTime::now(),
             count: 1,
             client: canonical(self.client_address),
-            key: FailedSession::short_key(KeyParts {
+            key: KeyParts {
                 service,
                 ..self.key().parts()
-            }),
+            }
+            .to_short_key(),
             port: self.listened(),
             group: self.own_group().map(Group::label),
             target: self.endpoint().cloned(),

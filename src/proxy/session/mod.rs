@@ -81,6 +81,10 @@ pub trait Transport: Sized {
     fn has_data(&self) -> bool;
     /// Returns whether the client has disconnected while the session waits for a target.
     fn has_left(&self) -> bool;
+    /// Returns whether the client has ended its stream, and the server has not.
+    fn has_finished(&self) -> bool {
+        false
+    }
     /// Returns whether a reset from the client has been seen.
     fn is_reset(&self) -> bool;
     /// Returns the number of bytes sent to the target, and the number sent to the client.

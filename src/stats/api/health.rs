@@ -273,12 +273,7 @@ fn groups_not_up(generation: &Generation) -> Vec<String> {
 /// has failed a check with `rise = "manual"` and was not enabled since, or has a target that has
 /// recently failed clients.
 pub(super) fn is_failing(group: &Group, now: Millis) -> bool {
-    group.state().fails_checks
-        || group.state().is_held
-        || group.hanging_up(now).next().is_some()
-        || group
-            .failed_targets()
-            .any(|(.., it)| now.since(it.at) < FAILURE_LASTS)
+    group.state().fails_checks || group.state().is_held || group.fails_clients(now)
 }
 
 /// Returns a warning for each group with a target that has recently refused a connect or let it

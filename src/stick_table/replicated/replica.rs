@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::DerefMut;
-use std::sync::atomic::{AtomicU16, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use arc_swap::{ArcSwap, Guard};
@@ -43,6 +43,9 @@ pub struct Replica {
     /// The roles of nodes, and operators' drain and disable orders. This field is updated before
     /// `agreed`, so it is never older than `agreed`.
     pub(super) roles: ArcSwap<Roles>,
+    /// Whether the node serves by this replica, so that applied log entries are news for the clients'
+    /// history. At a start, they are a replay.
+    pub(super) is_in_use: AtomicBool,
     applied: AtomicU64,
     time_ms: AtomicU64,
     pub(super) next_serial: AtomicU64,
@@ -118,6 +121,7 @@ impl Replica {
         let shard = || CachePadded::new(Mutex::new(Shard::new(hasher.clone())));
         Arc::new(Replica {
             bell: Arc::default(),
+            is_in_use: AtomicBool::new(false),
             shards: std::iter::repeat_with(shard).take(SHARDS).collect(),
             group_counts: GroupCounts::new(registry),
             members: std::array::from_fn(|_| AtomicU64::new(0)),

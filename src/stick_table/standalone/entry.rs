@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use crate::groups::StickId;
+use crate::stick_table::history::{self, Cause};
 use crate::stick_table::listing::{ListedEntry, Moment};
 use crate::stick_table::store::{NO_SLOT, StoredEntry};
 use crate::stick_table::{ClientIp, Expirations, KeyRef, Lifetime, Visits};
@@ -131,6 +132,21 @@ impl ListedEntry for Entry {
 }
 
 impl Entry {
+    /// Adds to the client's history that it leaves its group, unless it has never reached that group.
+    pub fn note_left(&self, cause: Cause) {
+        if !self.is_provisional() {
+            history::left(self.key(), self.group, cause);
+        }
+    }
+
+    /// Makes the stick `Active`. If that is its first use, adds the arrival to the client's history.
+    pub fn activate(&mut self) {
+        if self.is_provisional() {
+            history::arrived(self.key(), self.group);
+        }
+        self.state = EntryState::Active;
+    }
+
     /// Returns whether the stick has not expired. Established connections keep a stick alive, but
     /// connections that are still connecting do not.
     pub fn is_valid(&self, now: Millis, expirations: &Expirations) -> bool {

@@ -13,6 +13,7 @@ use std::time::Duration;
 use crate::config::{ServiceId, StickTableFull};
 use crate::groups::StickId;
 use crate::stick_table::Visits;
+use crate::stick_table::history::Cause;
 use crate::stick_table::shares::{Share, services_to_evict_from, unanswered_surplus};
 use crate::stick_table::store::{SHARDS, SLOTS_PER_LOCK};
 use crate::util::clock::Millis;
@@ -244,8 +245,10 @@ impl Table {
         let now = shard.advance(now);
         if !shard.store[slot].is_valid(now, &shard.expirations) {
             shard.counts.expiries += 1;
+            shard.store[slot].note_left(Cause::Expired);
         } else if may_evict {
             shard.counts.evictions += 1;
+            shard.store[slot].note_left(Cause::Evicted);
         } else {
             return false;
         }

@@ -48,6 +48,7 @@ use super::{
     Client, ClientIp, EntryRef, Expirations, KeyRef, Refusal, RouteRequest, Silence, Stale,
     Standing, UsedEntry, Visits,
 };
+use crate::stick_table::history::Cause;
 use crate::stick_table::route::{Assignment, Route, StickTable};
 use crate::util::locks::Lock;
 use entry::EntryState;
@@ -299,6 +300,11 @@ impl Table {
         let Some(group) = self.choose(shard, request, key, now) else {
             return no_group(shard, request);
         };
+        entry.note_left(match usable(request.groups, entry.group) {
+            _ if !is_valid => Cause::Expired,
+            Some(_) => Cause::Outranked,
+            None => Cause::GroupOut,
+        });
         self.reassign(shard, slot, group, request.port, now);
         shard.note_routed(slot);
         if is_valid {
@@ -354,6 +360,7 @@ impl Table {
                 .balancer
                 .choose(balance, request.groups, request.port, key, tried, now);
             if let Some(group) = next {
+                entry.note_left(Cause::ServerDead);
                 self.reassign(&mut shard, slot, group, request.port, now);
                 match is_provisional {
                     true => shard.counts.moves += 1,
@@ -410,6 +417,7 @@ impl Table {
     fn discard(&self, shard: &mut Shard, slot: u32) {
         if shard.store[slot].state == EntryState::Lapsed {
             shard.counts.expiries += 1;
+            shard.store[slot].note_left(Cause::Expired);
         }
         let entry = shard.remove(slot);
         self.count_of(entry.visits).fetch_sub(1, Ordering::Relaxed);
@@ -600,6 +608,7 @@ impl StickTable for Table {
         let is_only_user =
             |&slot: &u32| (shard.store[slot].open, shard.store[slot].connecting) == (1, 0);
         let slot = shard.current(entry).filter(is_only_user);
+        slot.inspect(|&slot| shard.store[slot].note_left(Cause::HungUp));
         slot.map(|slot| self.discard(&mut shard, slot)).is_some()
     }
 

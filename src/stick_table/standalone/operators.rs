@@ -7,6 +7,7 @@ use std::time::Duration;
 use super::Table;
 use super::entry::EntryState;
 use crate::groups::StickId;
+use crate::stick_table::history::{self, Cause};
 use crate::stick_table::listing::{EntryView, ListedEntry, Moment, Sharded};
 use crate::stick_table::store::shard_of;
 use crate::stick_table::{ImportedStick, KeyRef, NotImported, Visits};
@@ -32,6 +33,12 @@ impl Table {
         Some(removed)
     }
 
+    /// Works like [`Table::remove_stick`], and adds an operator's removal to the client's history.
+    pub(crate) fn remove_by_order(&self, key: KeyRef<'_>, now: Millis) -> Option<EntryView> {
+        self.remove_stick(key, now)
+            .inspect(|it| history::left(key, it.group, Cause::Removed))
+    }
+
     /// Moves a client's stick to the group `to`, if the stick is active and still points to `from`.
     /// Set `is_disabled` if `from` is Disabled. Otherwise a client with open connections is not
     /// moved.
@@ -54,6 +61,16 @@ impl Table {
         let Some(slot) = shard.store.find(ip_hash, key).filter(has_to_leave) else {
             return;
         };
+        history::left(
+            key,
+            from,
+            if is_disabled {
+                Cause::GroupOut
+            } else {
+                Cause::ServerDead
+            },
+        );
+        history::arrived(key, to);
         self.discard(&mut shard, slot);
         self.count_entry(to, Visits::Regular);
         shard.restore(ip_hash, key, to, Visits::Regular, now);
@@ -84,6 +101,7 @@ impl Table {
             if entry.open + entry.connecting > 0 {
                 return Err(NotImported::InUse);
             }
+            entry.note_left(Cause::Imported);
             self.count_entry(group, visits);
             self.discard(&mut shard, slot);
         } else if self.reserve(visits, shard.settings.max_entries) {
@@ -91,6 +109,7 @@ impl Table {
         } else {
             return Err(NotImported::TableFull);
         }
+        history::arrived(key, group);
         shard.restore(ip_hash, key, group, visits, activity);
         self.unlock_and_wake_saver(shard);
         Ok(())
@@ -124,9 +143,11 @@ impl Table {
             shard.prolong(slot, now);
         } else {
             if let Some(slot) = found {
+                shard.store[slot].note_left(Cause::Placed);
                 self.discard(&mut shard, slot);
             }
             self.group_counts.add(group, 1);
+            history::arrived(key, group);
             shard.restore(ip_hash, key, group, visits, now);
         }
         self.unlock_and_wake_saver(shard);

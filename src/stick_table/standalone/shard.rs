@@ -8,6 +8,7 @@ use std::sync::Arc;
 use crate::config::ServiceId;
 use crate::groups::StickId;
 use crate::stick_table::counts::ShardCounts;
+use crate::stick_table::history::Cause;
 use crate::stick_table::listing::{self, ListedEntry};
 use crate::stick_table::store::{KeyHasher, NO_SLOT, SHARDS, SLOTS_PER_LOCK, Store, StoredEntry};
 use crate::stick_table::{ClientIp, EntryRef, Expirations, Key, KeyRef, Settings, Silence, Visits};
@@ -231,7 +232,7 @@ impl Shard {
         self.set_visits(slot, visits);
         let entry = &mut self.store[slot];
         if entry.state != EntryState::Active {
-            entry.state = EntryState::Active;
+            entry.activate();
             self.counts.changes += 1;
         }
         entry.connecting = entry.connecting.saturating_sub(1);
@@ -284,7 +285,7 @@ impl Shard {
         let entry = &mut self.store[slot];
         if entry.is_provisional() {
             entry.visits = entry.visits.delivered(true);
-            entry.state = EntryState::Active;
+            entry.activate();
             self.counts.changes += 1;
             if entry.is_idle() {
                 self.services.push_idle(&mut self.store, slot);
@@ -385,6 +386,7 @@ impl Shard {
         if self.store[slot].connecting == 0 {
             self.counts.expiries += 1;
             let entry = self.remove(slot);
+            entry.note_left(Cause::Expired);
             return Some(Expired::Removed(entry.group, entry.visits));
         }
         self.services.remove_idle(&mut self.store, slot);

@@ -226,11 +226,11 @@ fn slow_start_prevents_a_flood_to_an_empty_group() {
             keys
         };
         for (second, expected) in [
-            (0, 3),       // weight 0.01 of a total of 3.01
-            (10, 32),     // weight 0.1 of a total of 3.1
-            (50, 143),    // weight 0.5 of a total of 3.5
-            (90, 231),    // weight 0.9 of a total of 3.9
-            (100, 1_000), // the slow start is over, so the least loaded group gets all
+            (0, 3),     // weight 0.01 of a total of 3.01
+            (10, 32),   // weight 0.1 of a total of 3.1
+            (50, 143),  // weight 0.5 of a total of 3.5
+            (90, 231),  // weight 0.9 of a total of 3.9
+            (100, 375), // the slow start is over: 1.5 times a quarter
         ] {
             let keys = keys_at(second);
             assert!(
@@ -239,6 +239,26 @@ fn slow_start_prevents_a_flood_to_an_empty_group() {
             );
         }
     }
+}
+
+#[test]
+fn groups_catch_up_after_their_slow_starts_and_are_then_no_longer_limited() {
+    let mut groups = Cluster::new().groups([up(1), up(2), up(3)]);
+    for (id, sticks) in [(1, 300), (2, 300), (3, 0)] {
+        groups.start_slowly(GroupId(id), Duration::from_secs(1));
+        let counters = &groups.get(GroupId(id)).unwrap().counters;
+        counters.note_up(Millis(NOW.0 - 5_000));
+        counters.sticks.store(sticks, Ordering::Relaxed);
+    }
+    let (balancer, group) = (Balancer::default(), |id| groups.get(GroupId(id)).unwrap());
+    for (clients, expected) in [(600, 300), (900, 700)] {
+        for number in 0..clients {
+            let id = choose(&balancer, Balance::LeastSticks, &groups, number).unwrap();
+            group(id).counters.sticks.fetch_add(1, Ordering::Relaxed);
+        }
+        assert!(group(3).counters.sticks().abs_diff(expected) <= 2);
+    }
+    assert!(!group(3).is_catching_up());
 }
 
 #[test]

@@ -16,7 +16,8 @@ use crate::control::import::{CheckedLine, ImportStep, Tally};
 use crate::control::stick_line::StickLine;
 use crate::groups::Group;
 use crate::proxy::generation::Generation;
-use crate::stick_table::{ImportedStick, Key};
+use crate::stick_table::{ImportedStick, Key, NotImported};
+use crate::util::clock::Millis;
 use crate::util::counted;
 use crate::util::event_log::EventKind;
 
@@ -103,12 +104,7 @@ impl Supervisor {
                 });
             }
         }
-        let results = match &self.mode {
-            Mode::Standalone { table, .. } => {
-                sticks.iter().map(|it| table.import(it, now)).collect()
-            }
-            Mode::Clustered(cluster) => cluster.node().operators().import(&sticks)?,
-        };
+        let results = self.import_sticks(&sticks, now)?;
         for ((stick, before), result) in sticks.iter().zip(groups_before).zip(results) {
             match (result, before) {
                 (Err(why), _) => tally.skip(&stick.key.as_ref().to_string(), why),
@@ -130,6 +126,20 @@ impl Supervisor {
             .warnings
             .extend(self.unconfirmed_move_warnings(&silent));
         Ok(tally)
+    }
+
+    /// Writes sticks into the table, except those of clients with connections to another group.
+    pub(super) fn import_sticks(
+        &self,
+        sticks: &[ImportedStick],
+        now: Millis,
+    ) -> Result<Vec<Result<(), NotImported>>, &'static str> {
+        match &self.mode {
+            Mode::Standalone { table, .. } => {
+                Ok(sticks.iter().map(|it| table.import(it, now)).collect())
+            }
+            Mode::Clustered(cluster) => cluster.node().operators().import(sticks),
+        }
     }
 
     fn finish_import(&self, tally: &Tally, reply: Reply) {

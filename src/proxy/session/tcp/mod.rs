@@ -218,6 +218,10 @@ impl Transport for Tcp {
                 })
     }
 
+    fn has_finished(&self) -> bool {
+        self.to_target.flow == Flow::Ended && self.to_client.flow == Flow::Open
+    }
+
     fn is_reset(&self) -> bool {
         self.client.is_reset
     }

@@ -14,6 +14,7 @@ use crate::proxy::service::Service;
 use crate::stats::api::Sources;
 use crate::stick_table::route::StickTable;
 use crate::stick_table::{AddressFilter, Key, KeyRef};
+use crate::util::listed;
 
 /// The maximum number of ports or port ranges for which a separate forecast is computed.
 const MAX_PORTS: usize = 32;
@@ -134,6 +135,21 @@ impl Forecaster<'_> {
         let needs_header = service.balancers.contains(ip)
             && !service.optional_balancers.contains(ip)
             && ports.iter().any(|it| !it.is_udp());
+        let config = &service.config;
+        let is_loopback = |ip: &IpAddr| ip.to_canonical().is_loopback();
+        let is_proxied =
+            !config.accept_proxy_from.is_empty() || !config.accept_proxy_optional_from.is_empty();
+        // This is no certain refusal: the address may belong to this host, or a NAT rule may lead here.
+        if config.bind_addrs.iter().all(is_loopback) && !is_loopback(&ip) && !is_proxied {
+            let bound = listed(&config.bind_addrs, 2);
+            forecast.add(
+                Outcome::Doubtful,
+                format!(
+                    "bind_addr is the loopback address {bound}, which other machines cannot reach"
+                ),
+            );
+            forecast.advise("set bind_addr to an address that the client can reach, and reload");
+        }
         if !service.has_clients_like((ip, 0).into()) {
             let family = if ip.is_ipv4() { "IPv4" } else { "IPv6" };
             let and = if ip.is_ipv4() && service.config.ipv6_only {

@@ -3,6 +3,7 @@
 
 mod advice; // suggests a remedy for each kind of failed connection
 mod forecast; // predicts what would happen to a new connection
+mod history; // lists the groups that the client has left
 mod keys; // finds the client's keys and sticks
 mod question; // parses which client, services and ports the request is about
 mod routing; // predicts the group of an admitted client
@@ -23,13 +24,15 @@ use crate::control::command::ExplainQuery;
 use crate::net::address::Port;
 use crate::proxy::generation::Generation;
 use crate::proxy::service::Service;
-use crate::proxy::{FailedSession, OpenSession};
+use crate::proxy::{End, FailedSession, OpenSession};
 use crate::stats::request::{Query, Request};
 use crate::stats::response::Response;
 #[cfg(test)]
 use crate::stats::spec::document::{Busy, Refused};
 use crate::stick_table::{Cursor, Key};
-use forecast::Forecaster;
+use crate::util::counted;
+use forecast::{Forecast, Forecaster};
+use history::FormerGroup;
 use question::Question;
 
 /// The maximum number of a client's open connections that are examined for one explanation.
@@ -101,6 +104,8 @@ struct ServiceExplanation {
     connections_left_out: u64,
     /// The client's most recent failed connections on this node, newest first.
     failures: Vec<Failure>,
+    /// The groups that the client has left since this process started, newest first, at most 10.
+    history: Vec<FormerGroup>,
     /// What the operator can do about the problem; empty if there is no advice.
     advice: Vec<String>,
 }
@@ -123,7 +128,10 @@ enum Outcome {
 
 impl ServiceExplanation {
     fn is_unused(&self) -> bool {
-        self.sticks.is_empty() && self.connections.is_empty() && self.failures.is_empty()
+        self.sticks.is_empty()
+            && self.connections.is_empty()
+            && self.failures.is_empty()
+            && self.history.is_empty()
     }
 }
 
@@ -207,6 +215,7 @@ impl Statistics {
                 .chain(open.iter().map(|it| &it.key)),
         );
         let mut forecast = forecaster.forecast(&keys, &ports);
+        warn_of_hanging_server(&mut forecast, &open);
         if let Some(last) = failed.first() {
             let ago = last.time.elapsed().unwrap_or_default();
             let has_worked_since = open.iter().any(|it| it.age < ago && it.bytes.1 > 0);
@@ -238,6 +247,7 @@ impl Statistics {
                 .collect(),
             connections_left_out: open.len().saturating_sub(MAX_LISTED) as u64,
             failures: failed.into_iter().map(Failure::from).collect(),
+            history: forecaster.history(&keys),
             advice: forecast.advice,
         }
     }
@@ -252,5 +262,25 @@ impl Statistics {
                      ({host}) alone, so ask the node that the client reaches"
             )
         })
+    }
+}
+
+/// Warns if the client has given up its latest connections on some port without an answer. They are
+/// not among the failures yet, because a hanging server does not close them.
+fn warn_of_hanging_server(forecast: &mut Forecast, open: &[&OpenSession]) {
+    let has_worked_since = |old: &OpenSession| {
+        open.iter()
+            .any(|it| it.port == old.port && it.age < old.age && it.bytes.1 > 0)
+    };
+    let count = open
+        .iter()
+        .filter(|it| it.is_given_up && !has_worked_since(it))
+        .count() as u64;
+    if count > 0 {
+        let line = format!(
+            "it has given up {}, on which the server has sent nothing",
+            counted(count, "connection")
+        );
+        forecast.warn(Outcome::Doubtful, End::ClientFinished, line);
     }
 }

@@ -74,7 +74,7 @@ async function explain({ text }) {
   return { state: `Client ${client}`, parts: [...services.map(explanation), ...notes.map(sentence)] };
 }
 
-function explanation({ service, ports, outcome, now, failures, advice, connections, connections_left_out: leftOut }) {
+function explanation({ service, ports, outcome, now, failures, history, advice, connections, connections_left_out: leftOut }) {
   const [level, word] = OUTCOMES[outcome];
   const sign = mark();
   setMark(sign, level);
@@ -83,6 +83,10 @@ function explanation({ service, ports, outcome, now, failures, advice, connectio
   const element = el("article", { class: "explanation", "data-level": level }, head, ...now.map(sentence));
   if (advice.length > 0) {
     element.append(el("h4", {}, "What to do"), ...advice.map(sentence));
+  }
+  if (history.length > 0) {
+    const left = ({ time, key, group, cause }) => el("p", {}, `${new Date(time).toLocaleString()}: ${key} left ${group}: ${cause}`);
+    element.append(el("h4", {}, "Earlier groups"), ...history.map(left));
   }
   if (failures.length > 0) {
     element.append(el("h4", {}, "Last failed connections"), failureList(failures));

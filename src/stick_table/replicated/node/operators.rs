@@ -16,6 +16,7 @@ use crate::groups::StickId;
 use crate::stick_table::question::Question;
 use crate::stick_table::replicated::capability::Capability;
 use crate::stick_table::replicated::ops::{Op, Outcome};
+use crate::stick_table::replicated::questions::Due;
 use crate::stick_table::replicated::replica::HELD;
 use crate::stick_table::{Client, ImportedStick, Key, NotImported};
 use crate::util::wait_until;
@@ -403,9 +404,9 @@ impl Operators {
 
     /// Proposes this node's answers to the open questions (`Op::Ask`) in the log. `sent` tracks the
     /// previous batch of answers. Call this at each tick.
-    pub fn answer_questions(&self, sent: &mut Sending) {
+    pub fn answer_questions(&self, open: Vec<Due>, sent: &mut Sending) {
         let (questions, mut ops) = (&self.cx.replica.questions, Vec::new());
-        for due in questions.due(self.cx.identity) {
+        for due in open {
             let Some(connections) = due.found.or_else(|| self.cx.runtime.answer(&due.question))
             else {
                 break;

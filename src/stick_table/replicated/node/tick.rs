@@ -98,16 +98,21 @@ impl Node {
         // Report sooner while the cluster is late, because clients then use sticks that expire
         // soon.
         let may_expire = was_late && (waited >= RETRY_MS || !is_late);
+        // Report before answering a question, so that `sticks rebalance` sees who is idle.
+        let questions = cx.replica.questions.due(cx.identity);
+        let is_asked = || questions.iter().any(|it| it.found.is_none());
         let is_urgent = is_stated
             && !is_lost
             && (unreported >= MAX_UNREPORTED
                 || may_expire
+                || is_asked()
                 || (repeats() && !mutated!(DelaysLostReleases)));
         if state.was_stated && (is_urgent || waited >= interval) {
             state.reported_at = now;
             self.reports.report_all();
         }
-        self.operators.answer_questions(&mut state.answers);
+        self.operators
+            .answer_questions(questions, &mut state.answers);
         if is_stated {
             self.reports.answer_idle_check(&mut state.idle_answer);
         }

@@ -2,6 +2,7 @@
 //! fallback table, logs a lost or regained leader, and announces the node's state to its peers.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tcpffee_raft::ids::{NodeId, NodeTime};
@@ -188,6 +189,11 @@ impl Transitions {
         if has_returned {
             self.fallback.note_return();
         }
+        let uses_replica = !to.is_starting() && !to.is_alone();
+        self.cx
+            .replica
+            .is_in_use
+            .store(uses_replica, Ordering::Relaxed);
         phase.set(to);
         if has_returned {
             self.cx.registry.clear_outdated_sticks();

@@ -35,6 +35,7 @@ impl TableState {
         }
         let header = read_framed(state, MAX_HEADER_BYTES)?;
         let header = get_header(&header, format).map_err(malformed)?;
+        self.entries.occasion = None;
         next_number(&self.entries.replica);
         let slots = header.agreement.members.iter();
         let members = slots.fold(0, |members, (&node, member)| {

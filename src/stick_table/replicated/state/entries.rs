@@ -9,6 +9,7 @@ use tcpffee_raft::ids::{Index, LogTime};
 use tcpffee_raft::membership::MAX_MEMBERS;
 
 use super::expiry_order::{ExpiryKey, ExpiryOrders};
+use super::occasion::Occasion;
 use crate::config::ServiceId;
 use crate::groups::StickId;
 use crate::stick_table::listing::{ListedEntry, Shard as _, Sharded};
@@ -16,7 +17,7 @@ use crate::stick_table::replicated::entry::{Entry, EntryState};
 use crate::stick_table::replicated::idle_checks::mark;
 use crate::stick_table::replicated::replica::Replica;
 use crate::stick_table::replicated::shard::Shard;
-use crate::stick_table::store::{SHARDS, SLOTS_PER_LOCK};
+use crate::stick_table::store::{SHARDS, SLOTS_PER_LOCK, StoredEntry};
 use crate::stick_table::{Counts, Cursor};
 
 /// A stick that was marked for removal at the log index `at`, and is still in the table.
@@ -50,6 +51,8 @@ pub(in super::super) struct Entries {
     /// Whether the set of sticks marked for removal has changed, so that `Agreed::fences` must be
     /// rebuilt.
     pub fences_changed: bool,
+    /// The log entry that is being applied, or `None` if changes are no news for the clients' history.
+    pub occasion: Option<Occasion>,
 }
 
 impl Entries {
@@ -84,6 +87,7 @@ impl Entries {
             evictions_due: 0,
             first_answers: Vec::new(),
             fences_changed: false,
+            occasion: None,
         }
     }
 
@@ -94,6 +98,8 @@ impl Entries {
         let entry = shard.entry(slot);
         self.account(None, Some(Facts::of(entry, at, slot)));
         self.replica.idle_checks.note(None, Some(entry));
+        self.occasion
+            .inspect(|it| it.report(entry.key(), None, Some(entry)));
         slot
     }
 
@@ -108,10 +114,13 @@ impl Entries {
     ) {
         let entry = shard.entry(slot);
         let (before, mark_before) = (Facts::of(entry, at, slot), mark(entry));
+        let settled = self.occasion.and_then(|it| it.settled(entry));
         shard.change(slot, change);
         let entry = shard.entry(slot);
         self.account(Some(before), Some(Facts::of(entry, at, slot)));
         self.replica.idle_checks.note(mark_before, Some(entry));
+        self.occasion
+            .inspect(|it| it.report(entry.key(), settled, Some(entry)));
     }
 
     /// Removes a stick, and updates the derived counts and indexes.
@@ -119,6 +128,8 @@ impl Entries {
         let entry = shard.remove(slot);
         self.account(Some(Facts::of(&entry, at, slot)), None);
         self.replica.idle_checks.note(mark(&entry), None);
+        self.occasion
+            .inspect(|it| it.report(entry.key(), it.settled(&entry), None));
     }
 
     /// Allocates and returns the serial for a new stick.

@@ -8,6 +8,7 @@ mod claims; // adds clients that nodes have served without a leader
 pub(super) mod entries; // changes sticks, and keeps their counts up to date
 pub(super) mod expiry_order; // the order in which each service's sticks expire or are evicted
 mod members; // the members of the cluster, and their registrations
+mod occasion; // tells the clients' history why a stick has changed
 mod operations; // assigns, moves, renews and removes sticks, and records open connections
 mod orders; // operators' drain, disable and enable orders
 mod placements; // operators' commands that move or import a stick
@@ -24,6 +25,7 @@ use tcpffee_raft::membership::Membership;
 
 use self::agreement::Agreement;
 use self::entries::Entries;
+use self::occasion::Occasion;
 use super::agreed::Agreed;
 use super::capability::Capability;
 use super::entry::Entry;
@@ -102,6 +104,8 @@ impl TableState {
         self.index = index;
         self.time = self.time.max(time);
         self.entries.first_answers.clear();
+        let is_news = self.entries.replica.is_in_use.load(Ordering::Relaxed);
+        self.entries.occasion = is_news.then(|| Occasion::at(self.time));
         self.entries.purge(self.time, MAX_PURGED);
         if self.lagging.latest_check.is_some() {
             self.update_lagging(self.time);
@@ -147,6 +151,9 @@ impl TableState {
         let Some(sender) = self.sender(from, boot) else {
             return Outcome::Stale;
         };
+        if let Some(occasion) = &mut self.entries.occasion {
+            occasion.note_op(&op);
+        }
         match op {
             Op::Assign { client, group } => {
                 let first = if Capability::Exchanges.is_in(self.rules) {

@@ -195,7 +195,7 @@ impl Fallback {
         self.replace(&mut shard, key.as_ref());
         shard.removed.insert(key.clone());
         let now = self.cx.runtime.running_time();
-        self.table.remove_stick(key.as_ref(), now);
+        self.table.remove_by_order(key.as_ref(), now);
     }
 
     /// Returns whether an operator has removed the client while this node had no leader.

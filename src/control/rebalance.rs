@@ -1,0 +1,49 @@
+//! The requests that `tcpffee sticks rebalance` sends to the running process.
+//!
+//! The process plans the moves, and carries out a few of them for each further request. Other commands
+//! can therefore run in between, and the moves stop when the command is interrupted.
+
+use std::time::Duration;
+
+use clap::ValueHint;
+use serde::{Deserialize, Serialize};
+
+use super::order::time;
+
+/// The arguments of `tcpffee sticks rebalance`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, clap::Args)]
+#[command(about = None, long_about = None)]
+pub(crate) struct Rebalance {
+    /// How long a client must have been without a connection, such as 30 or 5m
+    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = time, value_hint = ValueHint::Other)]
+    pub idle: Duration,
+    /// If idle clients are not enough, move active ones too, and close their connections
+    #[arg(long)]
+    pub close: bool,
+    /// Only the clients of this service
+    #[arg(long, value_name = "NAME", value_hint = ValueHint::Other)]
+    pub service: Option<String>,
+    /// Move at most this many clients
+    #[arg(long, value_name = "N", value_hint = ValueHint::Other)]
+    pub limit: Option<u64>,
+    /// Only print the load before and after, and how many clients cannot move
+    #[arg(long)]
+    pub dry_run: bool,
+}
+
+/// One request of a rebalance. The response is a [`RebalanceProgress`], or else the final report.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum RebalanceStep {
+    Start(Rebalance),
+    Continue { run: u64 },
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct RebalanceProgress {
+    pub run: u64,
+    pub moved: u64,
+    pub left: u64,
+    /// How long the command must wait before its next request.
+    pub pause: Duration,
+}
