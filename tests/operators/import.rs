@@ -372,3 +372,27 @@ fn many_sticks_do_not_stall_a_cluster() {
         drop(ask(&cluster, it, it as usize % 3 + 1, 5280))
     });
 }
+
+#[test]
+fn a_file_without_sticks_gives_a_warning() {
+    let scene = Scene::start(FILE);
+    let state = scene.proxy.state();
+    for file in [
+        &b""[..],
+        b"\xef\xbb\xbf \r\n",
+        b"\xff\xfe",
+        b"# KEY GROUP\n",
+    ] {
+        expect(
+            &import(state, file),
+            0,
+            &["warning: ", "sticks.txt is empty"],
+        );
+    }
+    let answer = import(state, "192.0.2.7 a\n");
+    assert!(
+        answer.code == 0 && !answer.text.contains("warning"),
+        "{}",
+        answer.text
+    );
+}

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind, Write};
-use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
+use std::net::{IpAddr, Shutdown, SocketAddr, ToSocketAddrs};
 use std::path::Path;
 use std::time::Duration;
 
@@ -12,16 +12,21 @@ use socket2::{SockAddr, Socket, Type};
 use super::{Import, Input, ask, read_all};
 use crate::cli::client::{Failure, RunningProcess};
 use crate::cli::output::{escaped, print};
+use crate::config::MAX_SLICE_END;
 use crate::control::import::{ForeignServer, ImportStep, KeyForm, Matches};
 use crate::control::stick_line::StickLine;
 use crate::stick_table::KeyRef;
 use crate::util::bytes::hex_digit;
-use crate::util::listed;
+use crate::util::{counted, listed};
 
 /// The timeout for connecting to HAProxy's admin socket, and for each read and write.
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum number of table, server or group names that one message lists.
 const MAX_LISTED: usize = 20;
+/// HAProxy cuts keys after this many bytes in a table of the type `string` without `len`.
+const DEFAULT_STRING_BYTES: usize = 31;
+/// The command that lists HAProxy's tables. It is the first request of an import.
+const LIST_TABLES: &str = "show table";
 
 const NO_SERVER: &str = "HAProxy has no server for the client";
 
@@ -54,7 +59,6 @@ enum ServerRef<'t> {
 
 /// One server in the output of HAProxy's `show servers state`.
 struct Server<'t> {
-    backend: &'t str,
     id: &'t str,
     target: ForeignServer,
 }
@@ -75,6 +79,12 @@ pub(super) fn read(
         name: format!("HAProxy's table {}", table.name),
         ..Input::default()
     };
+    if entries.is_empty() {
+        input.tally.warnings.insert(format!(
+            "warning: {} is empty; import from the HAProxy that has the clients, before it is reloaded",
+            input.name
+        ));
+    }
     let used = BTreeSet::from_iter(entries.iter().map(|it| it.server));
     if used.iter().all(|it| *it == ServerRef::None) {
         entries
@@ -109,6 +119,10 @@ pub(super) fn read(
         });
     for line in BTreeSet::from_iter(matched) {
         print(&escaped(&format!("table {}: {line}", table.name)));
+    }
+    if let KeyForm::Message { max_bytes } = matches.key {
+        let warning = table.cut_keys_warning(socket, &entries, max_bytes);
+        input.tally.warnings.extend(warning);
     }
     for (number, entry) in (2..).zip(entries) {
         let key = table.key(entry.key, matches.key).map_err(refused)?;
@@ -149,6 +163,11 @@ fn request(socket: &str, command: &str) -> Result<String, String> {
     let exchange = || {
         let mut stream = connect(socket)?;
         stream.write_all(format!("{command}\n").as_bytes())?;
+        // HAProxy's master socket ends its answer only after a half-close. Later requests do without
+        // one, because a relay such as socat could then cut off a long answer.
+        if command == LIST_TABLES {
+            stream.shutdown(Shutdown::Write)?;
+        }
         read_all(stream)
     };
     let answer = exchange().map_err(|error| match error.kind() {
@@ -191,8 +210,13 @@ fn unexpected(line: &str) -> String {
     if line.contains("insufficient privileges") || line.starts_with("Permission denied") {
         return "its `stats socket` needs `level operator` or `level admin`".to_owned();
     }
+    if line.starts_with("Unknown command") {
+        return "this seems to be the master socket, which has no tables; use the address of \
+                `stats socket` in haproxy.cfg"
+            .to_owned();
+    }
     format!(
-        "unexpected answer {:?}; use its `stats socket`, not the master's socket",
+        "unexpected answer {:?}; expected the address of `stats socket` in haproxy.cfg",
         format!("{line:.80}")
     )
 }
@@ -201,7 +225,7 @@ fn unexpected(line: &str) -> String {
 /// that HAProxy itself has listed are put into commands, never the user's input.
 fn choose_table(socket: &str, wanted: Option<&str>) -> Result<Table, String> {
     let mut tables = Vec::new();
-    for line in request(socket, "show table")?
+    for line in request(socket, LIST_TABLES)?
         .lines()
         .filter(|it| !it.is_empty())
     {
@@ -252,24 +276,80 @@ impl Table {
     /// Converts the key of an HAProxy entry into the form that `tcpffee sticks` shows. Fails if
     /// HAProxy's key type does not fit the service's kind of key.
     fn key(&self, text: &str, form: KeyForm) -> Result<String, String> {
-        let message = |mut bytes: Vec<u8>, max_bytes| {
-            bytes.truncate(max_bytes);
-            KeyRef::without_address(Some(&bytes)).to_string()
-        };
         match (form, self.key_type.as_str()) {
             (KeyForm::Everybody, _) => Ok("*".to_owned()),
             (KeyForm::Address, _) if text.parse::<IpAddr>().is_ok() => Ok(text.to_owned()),
-            (KeyForm::Message { max_bytes }, "string") => Ok(message(unescaped(text), max_bytes)),
-            (KeyForm::Message { max_bytes }, "binary") => Ok(message(
-                text.as_bytes().chunks(2).filter_map(hex_byte).collect(),
-                max_bytes,
-            )),
+            (KeyForm::Message { max_bytes }, "string" | "binary") => {
+                Ok(KeyRef::without_address(Some(&self.message(text, max_bytes))).to_string())
+            }
             (_, key_type) => Err(format!(
                 "its table {} has keys of the type {key_type}, which do not fit tcpffee's `key` for these servers",
                 self.name
             )),
         }
     }
+
+    /// Returns the part of a first message that a key of the type `string` or `binary` stands for.
+    fn message(&self, text: &str, max_bytes: usize) -> Vec<u8> {
+        let mut bytes = if self.key_type == "binary" {
+            text.as_bytes().chunks(2).filter_map(hex_byte).collect()
+        } else {
+            unescaped(text)
+        };
+        bytes.truncate(max_bytes);
+        // HAProxy pads binary keys with zeros. Only in a slice can such zeros belong to the key.
+        while max_bytes == MAX_SLICE_END && bytes.last() == Some(&0) {
+            bytes.pop();
+        }
+        bytes
+    }
+
+    /// Returns a warning if keys fill the table's `len`, while tcpffee's keys can be longer.
+    fn cut_keys_warning(
+        &self,
+        socket: &str,
+        entries: &[Entry<'_>],
+        max_bytes: usize,
+    ) -> Option<String> {
+        let length = |key: &str| self.message(key, max_bytes).len();
+        let keys = entries.iter().map(|it| it.key);
+        let bytes = keys
+            .clone()
+            .map(length)
+            .max()
+            .filter(|&it| it < max_bytes)?;
+        let longest = Vec::from_iter(keys.filter(|it| length(it) == bytes));
+        let is_full = match self.key_type.as_str() {
+            "binary" => longest[0].len() == 2 * bytes,
+            "string" => self
+                .cuts_after(socket, &longest)
+                .unwrap_or(bytes == DEFAULT_STRING_BYTES),
+            _ => false,
+        };
+        is_full.then(|| {
+            format!(
+                "warning: HAProxy has probably cut {} after {bytes} bytes, and a cut key matches no client; \
+                 raise `len` in its stick-table and import later, or switch at a quiet time",
+                counted(longest.len() as u64, "key")
+            )
+        })
+    }
+
+    /// Returns whether the table's `longest` keys fill its `len`, or `None` if HAProxy cannot be
+    /// asked. HAProxy does not show `len`, but it also cuts a key that it looks up. So a full key is
+    /// still found with one more character.
+    fn cuts_after(&self, socket: &str, longest: &[&str]) -> Option<bool> {
+        let key = longest.iter().find(|it| is_safe_argument(it))?;
+        let answer = request(socket, &format!("show table {} key {key}x", self.name)).ok()?;
+        Some(entries(&answer).ok()?.iter().any(|it| it.key == *key))
+    }
+}
+
+/// Returns whether a key, with HAProxy's escapes, may be put into a command. Clients choose their
+/// keys, so a key must not be able to begin another command.
+fn is_safe_argument(key: &str) -> bool {
+    let is_safe = |byte: &u8| byte.is_ascii_alphanumeric() || b" -_.,:/\\@=+|(){}[]".contains(byte);
+    unescaped(key).iter().all(is_safe)
 }
 
 fn hex_byte(digits: &[u8]) -> Option<u8> {
@@ -342,6 +422,7 @@ impl<'t> Server<'t> {
                 .nth(columns.split(' ').position(|it| it == name)?)
         };
         let target = ForeignServer {
+            backend: field("be_name")?.to_owned(),
             name: field("srv_name")?.to_owned(),
             ip: field("srv_addr")?
                 .parse()
@@ -353,7 +434,6 @@ impl<'t> Server<'t> {
                 .filter(|&it| it > 0),
         };
         Some(Server {
-            backend: field("be_name")?,
             id: field("srv_id")?,
             target,
         })
@@ -383,7 +463,7 @@ impl ServerRef<'_> {
         // keep the matches in other backends, which may share the table. Ids are an exception: each
         // backend numbers its own servers, so other backends are ignored if the owner has any
         // server.
-        let is_own = |it: &Server<'_>| it.backend == table;
+        let is_own = |it: &Server<'_>| it.target.backend == table;
         if found.iter().any(|it| is_own(it))
             || (matches!(self, ServerRef::Id(_)) && servers.iter().any(is_own))
         {
@@ -404,6 +484,16 @@ mod tests {
         let entry = Entry::parse(line).unwrap();
         assert_eq!(unescaped(entry.key), b"a use=1 server_id=9\\\t\xff");
         assert_eq!((entry.left_ms, entry.server), (5, ServerRef::Key("alder")));
+    }
+
+    #[test]
+    fn a_clients_text_cannot_begin_a_command() {
+        assert!(is_safe_argument(r"EXAMPLE\\a\ b"));
+        assert!(
+            !["a;help", r"a\nhelp", "<<"]
+                .into_iter()
+                .any(is_safe_argument)
+        );
     }
 
     #[test]

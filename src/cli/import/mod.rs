@@ -99,6 +99,12 @@ fn read_file(path: &Path) -> Result<Input, Failure> {
             break;
         }
     }
+    if input.lines.is_empty() {
+        input.tally.warnings.insert(format!(
+            "warning: {} is empty or has only comments; check that the export succeeded",
+            input.name
+        ));
+    }
     // Reject the last line if it looks truncated, because a truncated group name could be the name
     // of another group. The line looks truncated if it lacks both a line end and the SECONDS field,
     // while the line before has that field.

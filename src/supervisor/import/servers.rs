@@ -1,6 +1,8 @@
 //! For `tcpffee sticks import`: matches the servers of another load balancer, such as HAProxy, to a
 //! service and its groups by their targets.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use crate::config::{ClientKey, KeyType, MAX_SLICE_END, MessagePart, ServiceSettings};
 use crate::control::import::{ForeignServer, KeyForm, Matches};
 use crate::groups::Group;
@@ -20,6 +22,9 @@ struct Fit {
 
 /// Finds the groups that match each of the imported `servers`, within one service. `wanted` is the
 /// value of `--service`; without it, the service that matches the most servers is chosen.
+///
+/// The servers may belong to several backends, as with a table in a `peers` section. HAProxy does
+/// not report which backends use a table, so all of them must lead to the same service.
 pub(super) fn find_groups(
     generation: &Generation,
     servers: &[Vec<ForeignServer>],
@@ -38,21 +43,35 @@ pub(super) fn find_groups(
             names(sticky)
         ));
     }
-    let best_groups = |service, servers: &[ForeignServer]| {
+    let best_groups = |service, servers: &[ForeignServer], backend: Option<&str>| {
+        let servers = servers
+            .iter()
+            .filter(|it| backend.is_none_or(|name| name == it.backend));
         best(groups_of(service).filter_map(|group| {
-            Some((servers.iter().filter_map(|it| fit(group, it)).max()?, group))
+            Some((
+                servers.clone().filter_map(|it| fit(group, it)).max()?,
+                group,
+            ))
         }))
     };
-    let chosen = best(allowed.filter_map(|service| {
-        let found = Vec::from_iter(servers.iter().map(|it| best_groups(service, it)));
-        let fits = found.iter().filter_map(|it| Some(it.first()?.0));
-        let (with_port, all) = (fits.clone().filter(|it| it.has_port).count(), fits.count());
-        (all > 0).then_some(((with_port, all), (service, found)))
-    }));
-    match &chosen[..] {
-        [(_, (service, found))] => Ok(Matches {
-            groups: found
+    let best_services = |backend| {
+        best(allowed.clone().filter_map(|service| {
+            let found = servers
                 .iter()
+                .map(|it| best_groups(service, it, Some(backend)));
+            let fits = Vec::from_iter(found.filter_map(|it| Some(it.first()?.0)));
+            let with_port = fits.iter().filter(|it| it.has_port).count();
+            (!fits.is_empty()).then_some(((with_port, fits.len()), service))
+        }))
+    };
+    let backends = BTreeSet::from_iter(servers.iter().flatten().map(|it| it.backend.as_str()));
+    let chosen = backends.into_iter().flat_map(best_services);
+    let chosen = BTreeMap::from_iter(chosen.map(|(_, it)| (&it.name, it)));
+    match Vec::from_iter(chosen.values().copied())[..] {
+        [service] => Ok(Matches {
+            groups: servers
+                .iter()
+                .map(|it| best_groups(service, it, None))
                 .map(|groups| groups.iter().map(|(_, it)| it.settings.handle()).collect())
                 .collect(),
             key: key_form(&service.client_key(key_type)),
@@ -63,7 +82,7 @@ pub(super) fn find_groups(
         )),
         _ => Err(format!(
             "several services have HAProxy's servers; choose one with --service: {}",
-            names(chosen.iter().map(|(_, (service, _))| *service))
+            names(chosen.into_values())
         )),
     }
 }

@@ -144,3 +144,101 @@ fn tables_and_services_are_chosen_and_servers_are_matched_by_address() {
         }
     });
 }
+
+/// Returns [`SEVERAL_TABLES`] with `sections` in place of its tables and servers.
+fn with_sections(sections: &str) -> String {
+    SEVERAL_TABLES.split("backend").next().unwrap().to_owned() + sections
+}
+
+#[test]
+#[ignore = "needs haproxy"]
+fn a_peers_table_that_fits_several_services_needs_a_choice() {
+    let sections = "global
+    localpeer here
+peers all
+    peer here 127.0.0.1:10000
+    table clients type ip size 1k
+    table devices type string size 1k
+listen licences
+    bind 10.77.0.1:5280
+    stick on src table all/clients
+    server one 10.77.0.100
+listen devices
+    bind 10.77.0.1:5281
+    stick on str(meter) table all/devices
+    server broker 10.77.0.101:5281
+    server one 10.77.0.100:5281 backup
+";
+    in_guide(HAPROXY, || {
+        let _servers = servers();
+        let _old = Haproxy::start(&with_sections(sections), &PORTS[..2]);
+        server_of(0, &PORTS[..1]);
+        server_of(0, &PORTS[1..2]);
+        let proxy = Proxy::builder_from_text(SEVERAL_SERVICES).start();
+        for (options, code, part) in [
+            ("--table all/clients", 1, "--service: cad, mq"),
+            (
+                "--table all/clients --service cad",
+                0,
+                "group cad/10.77.0.100",
+            ),
+            ("--table all/devices", 0, "group mq/10.77.0.101"),
+        ] {
+            expect(&import(&proxy, "127.0.0.1:9999", options), code, &[part]);
+        }
+    });
+}
+
+#[test]
+#[ignore = "needs haproxy"]
+fn keys_that_haproxy_has_cut_give_a_warning() {
+    let (id, long, odd) = ("'mqtt-client-id'", "a".repeat(40), "ü".repeat(20));
+    in_guide(HAPROXY, || {
+        let _servers = servers();
+        for (table, client, key, cut_after) in [
+            ("string len 6", "meter-42", id, Some(6)),
+            ("string len 6", "a b=c-42", id, Some(6)),
+            ("string", &long, id, Some(31)),
+            ("string", &odd, id, Some(31)),
+            ("string len 9", "meter-42", id, None),
+            ("string len 8", "meter-42-a", "{ slice = [0, 8] }", None),
+            ("binary len 6", "meter-42", "{ slice = [0, 8] }", Some(6)),
+            ("binary len 9", "meter-42", id, None),
+        ] {
+            let sections = format!(
+                "listen devices\n bind 10.77.0.1:5281\n stick-table type {table} size 1k\n \
+                 stick on \"str('{client}')\"\n server broker 10.77.0.101:5281\n"
+            );
+            let old = Haproxy::start(&with_sections(&sections), &PORTS[1..2]);
+            server_of(0, &PORTS[1..2]);
+            let proxy = Proxy::builder_from_text(&SEVERAL_SERVICES.replace(id, key)).start();
+            let answer = import(&proxy, old.admin_socket().to_str().unwrap(), "");
+            if let Some(bytes) = cut_after {
+                expect(&answer, 0, &[&format!("cut 1 key after {bytes} bytes")]);
+            } else {
+                assert!(!answer.text.contains("warning"), "{table}: {}", answer.text);
+                expect(&proxy.subcommand(&["sticks", "export"]), 0, &["/meter-42 "]);
+            }
+        }
+    });
+}
+
+#[test]
+#[ignore = "needs haproxy"]
+fn an_empty_table_and_the_master_socket_are_named() {
+    in_guide(HAPROXY, || {
+        let old = Haproxy::start(SEVERAL_TABLES, &PORTS[..2]);
+        let proxy = Proxy::builder_from_text(SEVERAL_SERVICES).start();
+        for (socket, code, part) in [
+            ("admin.sock", 0, "warning: HAProxy's table shared is empty"),
+            ("master.sock", 1, "the master socket, which has no tables"),
+        ] {
+            let socket = old.admin_socket().with_file_name(socket);
+            expect(
+                &import(&proxy, socket.to_str().unwrap(), "--table shared"),
+                code,
+                &[part],
+            );
+        }
+    });
+}
