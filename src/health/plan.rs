@@ -170,6 +170,12 @@ fn planned(group: &GroupSettings) -> PlannedGroup {
     }
 }
 
+/// Returns the ports of the group's server that a check connects to.
+pub(crate) fn checked_ports(group: &GroupSettings, check: &HealthCheck) -> BTreeSet<u16> {
+    let targets = checked_targets(group, check, group.service.single_ports_of(check.protocol));
+    targets.iter().filter_map(|it| it.target.port()).collect()
+}
+
 /// Returns the addresses that a check connects to, without duplicates.
 ///
 /// The ports in a port range are often open only at times, such as the passive ports of an FTP

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::names::{keep_only, try_names};
-use super::reload::describe_change;
+use super::reload::{checked_port_warnings, describe_change};
 use super::{Supervisor, check_plan};
 use crate::config::{self, Balance, ProcessSettings, ServiceSettings};
 use crate::control::Reply;
@@ -85,6 +85,7 @@ impl Supervisor {
                 .filter_map(|it| changing_hash(it, &old, &new)),
         );
         warnings.extend(old.config.renamed_services(&new.config));
+        warnings.extend(checked_port_warnings(&old, &new));
         warnings.extend_from_slice(update.warnings());
         warnings.extend(old.groups.iter().filter_map(ending_order));
         warnings.extend(new.warnings());

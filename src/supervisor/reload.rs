@@ -1,14 +1,20 @@
 //! Reloads the configuration. A reload either applies the whole new file, or changes nothing and
 //! reports why.
 
+use std::collections::BTreeSet;
+
 use super::Supervisor;
 use super::names::{host_names, keep_only, look_up_names};
 use super::orders::{describe_after_reload, present_orders};
-use crate::config::{self, Change, Changes, Checked, FileStamp, ProcessSettings};
+use crate::config::{
+    self, Change, Changes, Checked, FallAction, FileStamp, GroupSettings, HealthCheck,
+    ProcessSettings, Protocol, show_ports,
+};
 use crate::control::Reply;
 use crate::control::order::Draft;
 use crate::groups::saved_groups::Renumbering;
-
+use crate::health::checked_ports;
+use crate::proxy::generation::Generation;
 use crate::util::counted;
 use crate::util::event_log::EventKind;
 
@@ -155,6 +161,9 @@ impl Supervisor {
         renumbering
             .warnings
             .extend(old.config.renamed_services(&new));
+        renumbering
+            .warnings
+            .extend(checked_port_warnings(&old, &self.proxy.in_force()));
         // Apply the configuration even if it is unchanged, because the content of
         // `peer_secret_file` may have changed.
         let new = &self.proxy.in_force().config;
@@ -183,4 +192,54 @@ pub(super) fn describe_change(change: &Change, config: &ProcessSettings) -> Stri
         ),
         false => change.to_string(),
     }
+}
+
+/// Returns a warning for each service in which a reload adds ports to a health check without `port`.
+/// New groups are left out, because they have no clients to lose.
+pub(super) fn checked_port_warnings(old: &Generation, new: &Generation) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for service in &new.config.services {
+        for protocol in Protocol::ALL {
+            let mut ports = BTreeSet::new();
+            for group in new.groups.of_service(service.id) {
+                if let Some(before) = old.groups.of_stick(group.stick_id) {
+                    ports.extend(newly_checked_ports(
+                        &before.settings,
+                        &group.settings,
+                        protocol,
+                    ));
+                }
+            }
+            if !ports.is_empty() {
+                warnings.push(format!(
+                    "a health check{} has no `port`, so it also tests {}{} {}, and takes out every server \
+                     that does not listen there; prepare the servers first, or set `port` in the check",
+                    service.suffix(),
+                    protocol.label(),
+                    if ports.len() == 1 { "port" } else { "ports" },
+                    show_ports(ports)
+                ));
+            }
+        }
+    }
+    warnings
+}
+
+/// Returns the server's ports that a check without `port` tests in `new`, and no check tests in `old`.
+fn newly_checked_ports(
+    old: &GroupSettings,
+    new: &GroupSettings,
+    protocol: Protocol,
+) -> BTreeSet<u16> {
+    let can_take_out =
+        |it: &&HealthCheck| it.protocol == protocol && it.fall_action != FallAction::Up;
+    let [old_checks, new_checks] = [old, new].map(|it| it.healthchecks.iter().filter(can_take_out));
+    let before = BTreeSet::from_iter(old_checks.flat_map(|it| checked_ports(old, it)));
+    new_checks
+        .filter(|it| it.port.is_none())
+        .flat_map(|it| checked_ports(new, it))
+        .filter(|port| !before.contains(port))
+        // A group's first check is meant to test the ports that the group already has.
+        .filter(|&port| !before.is_empty() || !old.targets_of(protocol).leads_to(port))
+        .collect()
 }

@@ -188,3 +188,44 @@ fn it_warns_about_a_hash_without_sticks_and_names_swapped_groups() {
         &["groups.a has the targets that groups.b had"],
     );
 }
+
+#[test]
+fn a_port_that_is_added_to_a_check_gives_a_warning() {
+    for header in ["", "[services.named]"] {
+        let file = |ports: &str, check: &str| {
+            format!(
+                "expiration = 300\n{header}\nservers = ['$a', '$b']\nhealthchecks = [{check}]\nports = {ports}"
+            )
+        };
+        let mut scene = Scene::start(&file("5280", ""));
+        let udp = "{ protocol = 'udp', steps = [{ send = 'x' }] }";
+        // Each row is a reload from the row before it.
+        for (ports, check, added) in [
+            ("5280", "{}", None),
+            ("[5280, 5281]", "{}", Some("port 5281,")),
+            ("[5280, '5290-5291']", "{}", None),
+            ("'5290-5291'", "{}", Some("ports 5290-5291,")),
+            ("'5290-5292'", "{}", Some("port 5292,")),
+            ("[5280, 5281]", "{ port = 5280 }", None),
+            ("[5280, 5281]", "{}", Some("port 5281,")),
+            ("5280\ngroups.new.portmap = '$a:5282'", "{}", None),
+            ("5280\nudp_ports = 5283", "{}", None),
+            (
+                "5280\nudp_ports = [5283, 5284]",
+                udp,
+                Some("UDP port 5284,"),
+            ),
+            ("[5280, 5282]", "{ fall_action = 'Up' }", None),
+        ] {
+            let text = settings(&scene.block, &file(ports, check)).text();
+            scene.proxy.write_config(&text);
+            for command in ["reload --dry-run", "reload"] {
+                let output = scene.command(command);
+                let count = output
+                    .matches(&format!("also tests {}", added.unwrap_or("")))
+                    .count();
+                assert_eq!(count, usize::from(added.is_some()), "{text}\n{output}");
+            }
+        }
+    }
+}
