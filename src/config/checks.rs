@@ -146,6 +146,12 @@ fn peers(top: &Table<'_>, config: &ProcessSettings) {
     }
     unreachable_sockets(&entry, config);
     roles(top, &entry, config);
+    // An invalid `peer_secret_file` counts as unset in `config`, but has its own error.
+    if let Some(warning) = config.missing_secret_warning()
+        && top.get("peer_secret_file").is_none()
+    {
+        entry.warn_at_key(warning);
+    }
 }
 
 /// Warns if every peer is a witness. Also warns about `no_quorum = "refuse"` with only two peers,

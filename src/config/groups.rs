@@ -27,6 +27,7 @@ pub(crate) const MAX_GROUPS: usize = 4096;
 const MAX_TARGETS: usize = 1_000_000;
 
 const EXPECTED_GROUPS: &str = "tables of groups such as [groups.0], at least one";
+const EXPECTED_SERVERS: &str = "a line such as servers = [\"10.0.0.11\"], discover, or groups";
 
 /// Collects the groups of all services.
 #[derive(Default)]
@@ -171,13 +172,16 @@ fn sources<'a>(service: &Table<'a>, config: &ServiceSettings) -> Vec<Source<'a>>
     match service.get("groups") {
         None if has_others => {}
         None if config.name.is_some() => {
-            service.missing("servers", "a line such as servers = [\"10.0.0.11\"], discover, or groups; each service has its own")
+            service.missing(
+                "servers",
+                format!("{EXPECTED_SERVERS}; each service has its own"),
+            );
         }
-        None => service.missing("groups", EXPECTED_GROUPS),
+        None => service.missing("servers", EXPECTED_SERVERS),
         Some(entry) => {
             let members = entry.members(EXPECTED_GROUPS);
             if members.is_empty() && entry.value.get_ref().is_table() {
-                entry.reject_for(EXPECTED_GROUPS);
+                entry.reject_for(format!("{EXPECTED_GROUPS}, or only servers"));
             }
             let read = |(name, member): &(&str, Entry<'a>)| of_table(name, member, service, config);
             sources.extend(members.iter().filter_map(read));

@@ -134,7 +134,7 @@ pub(super) fn load_with(
         return Err(Problem::of_file(file, too_large()).into());
     }
     if text.trim_start_matches('\u{feff}').trim().is_empty() {
-        let sentence = "is empty; at least ports, expiration and one group are needed";
+        let sentence = "is empty; at least ports, expiration and servers (or groups) are needed";
         return Err(Problem::of_file(file, sentence).into());
     }
     let mut report = Report::new(file, text);

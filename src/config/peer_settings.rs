@@ -72,6 +72,16 @@ impl RaftSockets {
 }
 
 impl ProcessSettings {
+    /// Returns a warning if this node of a cluster has no secret, although other hosts can reach
+    /// one of its Raft sockets.
+    pub(crate) fn missing_secret_warning(&self) -> Option<&'static str> {
+        let is_open = self.raft_sockets.on_loopback().len() < RaftSockets::KEYS.len();
+        (is_open && !self.peers.is_empty() && self.peer_secret_file.is_none()).then_some(
+            "Raft's ports are open to the network without a secret, so anyone who reaches them can \
+             pose as a node; set peer_secret_file on all nodes",
+        )
+    }
+
     /// Returns the configuration keys that bind Raft sockets to a loopback address, where other
     /// hosts cannot reach them. Returns only `raft_bind_addr` if all four sockets take their
     /// address from it.

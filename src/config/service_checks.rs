@@ -26,6 +26,7 @@ pub(super) fn check_service(
     expiration(table, process, config);
     first_message(table, config, key);
     srv_name(table, config);
+    tftp(table, config, groups);
     unused_settings(table, config);
     if let Some(entry) = entry_unless_inheritable(table, "ipv6_only")
         && config.ipv6_only
@@ -55,6 +56,9 @@ pub(super) fn check_service(
         );
     } else {
         datagrams_without_key(table, config, key);
+    }
+    if uses_key {
+        key_of_first_datagram(table, config, key);
     }
 }
 
@@ -164,6 +168,44 @@ fn datagrams_without_key(table: &Table<'_>, config: &ServiceSettings, key: &Clie
         entry.warn(format!(
             "datagrams without the key, such as RTP or RDP's, can reach another server than their call or \
              connection; add \"address\" to the key, as in key = [\"address\", …]{or}"));
+    }
+}
+
+/// Warns if a slice or an expression is the key on a UDP port. Such a key is read once for each
+/// session, and a relay sends the datagrams of all its devices through one session.
+fn key_of_first_datagram(table: &Table<'_>, config: &ServiceSettings, key: &ClientKey) {
+    let part = match key.message {
+        Some(MessagePart::Slice(_)) => "slice",
+        Some(MessagePart::Regex(_)) => "regex",
+        _ => return,
+    };
+    let listed = config.first_message_ports.as_ref();
+    if let Some(entry) = table.get("udp_ports")
+        && config
+            .udp_ports
+            .iter()
+            .any(|port| listed.is_none_or(|it| it.contains(port)))
+    {
+        entry.warn(format!(
+            "the key's {part} applies only to a session's first datagram, so all devices behind one \
+             relay get one server; have each device send from its own port, or use a key for RADIUS or \
+             SIP, which is read from every datagram"
+        ));
+    }
+}
+
+/// Warns if the service listens on TFTP's port, or forwards to that port. A session accepts answers
+/// only from its target's port.
+fn tftp(table: &Table<'_>, config: &ServiceSettings, groups: &[&GroupSettings]) {
+    const TFTP_PORT: u16 = 69;
+    if let Some(entry) = table.get("udp_ports")
+        && (config.udp_ports.contains(&TFTP_PORT)
+            || groups.iter().any(|it| it.udp_targets.leads_to(TFTP_PORT)))
+    {
+        entry.warn(
+            "a TFTP server (port 69) answers from a new port, so no file arrives; make it answer from \
+             its listening port, as dnsmasq does with --tftp-single-port",
+        );
     }
 }
 

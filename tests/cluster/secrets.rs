@@ -49,3 +49,25 @@ fn the_secret_can_be_changed_while_clients_are_served() {
     cluster.wait_healthy(&ALL);
     cluster.assert_one_group_per_key();
 }
+
+#[test]
+#[ignore = "needs root"]
+fn a_healthy_cluster_warns_until_a_reload_gives_it_a_secret() {
+    let mut cluster = TestCluster::started_with(ClusterConfig::new(&ALL, 1), 3);
+    let wait_for_warnings = |cluster: &TestCluster, count| {
+        for command in ["check", "status"] {
+            crate::support::eventually(command, || {
+                let answer = cluster.node(1).subcommand(&[command]);
+                answer.code == 0 && answer.text.matches("without a secret").count() == count
+            });
+        }
+    };
+    wait_for_warnings(&cluster, 1);
+    for node in ALL {
+        write(&cluster, node, &[NEW]);
+        let config = config(&cluster, node);
+        assert_eq!(cluster.node_mut(node).reload(&config).code, 0);
+    }
+    cluster.wait_healthy(&ALL);
+    wait_for_warnings(&cluster, 0);
+}

@@ -147,14 +147,29 @@ fn groups_have_numbers_or_names() {
 }
 
 #[test]
+fn the_error_for_a_file_without_servers_names_that_key() {
+    for text in [
+        "\u{feff} \r\n",
+        "# only a comment",
+        "ports = 1\nexpiration = 1",
+        "ports = 1\nexpiration = 1\nservers = []",
+        "expiration = 1\nservices.dns.udp_ports = 53",
+    ] {
+        let errors = load(text).unwrap_err().to_string();
+        assert!(errors.contains("servers"), "{text}: {errors}");
+    }
+}
+
+#[test]
 fn there_are_1_to_4096_groups() {
     let base = "ports = [1]\nexpiration = 1\n";
     let expected = "expected tables of groups such as [groups.0], at least one";
-    assert_refused(base, &[&format!("groups: not given, {expected}")]);
     let empty = format!("{base}groups = {{}}\n");
     assert_refused(
         &empty,
-        &[&format!("groups: found an empty table, {expected}")],
+        &[&format!(
+            "groups: found an empty table, {expected}, or only servers"
+        )],
     );
     let array = format!("{base}[[groups]]\nportmap = \"::1\"\n");
     assert_refused(

@@ -1,6 +1,8 @@
 //! Warnings about configurations that are valid and probably not meant.
 
-use crate::config::fixtures::{assert_refused, assert_warned, file, valid};
+use crate::config::fixtures::{
+    assert_refused, assert_warned, file, lines, load_in, problems, valid, with_slice,
+};
 use crate::support::netns;
 use crate::support::proxy::{ProxyFiles, subcommand};
 
@@ -130,4 +132,77 @@ fn names_of_the_statistics_server_are_checked() {
            this server can read the statistics (DNS rebinding); list the names that you use",
         ],
     );
+}
+
+/// Asserts that a valid file has `count` warnings that contain `part`.
+#[track_caller]
+fn assert_warnings(text: &str, part: &str, count: usize) {
+    valid(text);
+    let found = problems(text);
+    let matching = found.iter().filter(|it| it.contains(part));
+    assert_eq!(matching.count(), count, "{found:#?}\n--- in\n{text}");
+}
+
+#[test]
+fn open_raft_ports_without_a_secret_give_a_warning() {
+    for (top, count) in [
+        ("raft_bind_addr = '0.0.0.0'", 1),
+        ("raft_bind_addr = '::'", 1),
+        ("raft_stick_table_logs_bind_socket = '192.0.2.1:7'", 1),
+        ("raft_bind_addr = '::'\npeer_secret_file = '/secret'", 0),
+        ("raft_bind_addr = '::1'", 0),
+        ("", 0),
+    ] {
+        assert_warnings(
+            &file(top, "[[peers]]\nhost = 'localhost'"),
+            "set peer_secret_file",
+            count,
+        );
+        assert_warnings(&file(top, ""), "set peer_secret_file", 0);
+    }
+}
+
+/// Works like [`assert_warnings`] for these lines, both at the top level and in a named service.
+#[track_caller]
+fn assert_service_warnings(lines: &str, part: &str, count: usize) {
+    for header in ["", "[services.named]"] {
+        assert_warnings(&format!("expiration = 9\n{header}\n{lines}"), part, count);
+    }
+}
+
+#[test]
+fn tftp_gives_a_warning() {
+    for (lines, count) in [
+        ("udp_ports = 69\nservers = ['192.0.2.1', '192.0.2.2']", 1),
+        ("udp_ports = '67-70'\nservers = '192.0.2.1'", 1),
+        ("udp_ports = 69\nservers = '192.0.2.1:6969'", 1),
+        ("udp_ports = 6969\nservers = '[2001:db8::1]:69'", 1),
+        ("udp_ports = 6969\ndiscover = 'boot.example:69'", 1),
+        ("ports = 69\nudp_ports = 68\nservers = '192.0.2.1'", 0),
+    ] {
+        assert_service_warnings(lines, "TFTP", count);
+    }
+}
+
+#[test]
+fn a_key_from_the_first_datagram_gives_a_warning() {
+    for (key, count) in [
+        ("{ slice = [28, 34] }", 1),
+        ("['address', { slice = [28, 34] }]", 1),
+        ("{ regex = 'id=(.)' }", 1),
+        ("{ slice = [28, 34] }\nsticky = false\nbalance = 'hash'", 1),
+        ("{ slice = [28, 34] }\nsticky = false", 0),
+        ("{ slice = [28, 34] }\nfirst_message_ports = [80]", 0),
+        ("'radius-user-name'", 0),
+    ] {
+        let lines = format!("ports = 80\nudp_ports = 67\nservers = '192.0.2.1'\nkey = {key}");
+        assert_service_warnings(&lines, "one relay", count);
+    }
+    for (top, is_warned) in [("udp_ports = 67", true), ("", false)] {
+        let loaded = load_in(&file(top, ""), &with_slice()).unwrap();
+        assert_eq!(
+            lines(&loaded.warnings).concat().contains("one relay"),
+            is_warned
+        );
+    }
 }

@@ -211,6 +211,7 @@ impl Statistics {
         warnings.extend(cluster_health::slow_parts(self.sources.cluster.as_ref()));
         warnings.extend(cluster_health::warnings(raft));
         warnings.extend(cluster_health::lost_members(raft, &self.peers()));
+        warnings.extend(generation.config.missing_secret_warning().map(String::from));
         warnings
     }
 
