@@ -1,8 +1,19 @@
 # Alerts for Prometheus: `rule_files: [alerts.yml]`. docs/METRICS.md explains every metric.
-# For an instance that does not answer at all, add an alert on `up` with the name of your job.
 groups:
   - name: tcpffee
     rules:
+      - alert: TcpffeeDown
+        # A job with another name is recognised by the metrics that it had in the last week.
+        expr: >-
+          up{job=~".*tcpffee.*"} == 0
+          or (up == 0 and on (job, instance) last_over_time(tcpffee_build_info[1w]))
+        for: 30s
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} does not answer"
+          description: "The proxy or its machine is down, or Prometheus cannot reach its stats_bind_socket."
+
       - alert: TcpffeeUnhealthy
         expr: tcpffee_healthy == 0
         for: 15s
@@ -61,6 +72,30 @@ groups:
         annotations:
           summary: "{{ $labels.target }} of group {{ with $labels.service }}{{ . }}/{{ end }}{{ or $labels.name $labels.group }} fails its {{ $labels.kind }} check"
           description: "/api/v1/healthchecks on {{ $labels.instance }} gives the last error."
+
+      - alert: TcpffeeGroupFailing
+        # TcpffeeTargetFailing reports the failures that a check notices.
+        expr: tcpffee_group_failing > 0 unless on (job, instance, group) tcpffee_check_target_failing > 0
+        # A single failed connect can count for a minute.
+        for: 75s
+        labels:
+          severity: warning
+        annotations:
+          summary: "group {{ with $labels.service }}{{ . }}/{{ end }}{{ or $labels.name $labels.group }} of {{ $labels.instance }} is Failing"
+          description: "Its server refuses clients, hangs up or is silent, or a check keeps it out. `tcpffee status` on the instance gives the reason."
+
+      - alert: TcpffeeConnectionsFailing
+        # Clients that deny or their own limits reject do not count.
+        expr: >-
+          sum without (group, name, service) (rate(tcpffee_connections_ended_total{
+          reason=~"connect_.*|no_.*|.*_full|local_error|not_transparent|unanswered|unsettled"}[5m]))
+          / on (job, instance) group_left sum by (job, instance) (rate(tcpffee_connections_accepted_total[5m])) > 0.05
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ humanizePercentage $value }} of the connections to {{ $labels.instance }} end with {{ $labels.reason }}"
+          description: "/api/v1/failures on the instance lists the clients, and `tcpffee explain CLIENT` gives advice."
 
       - alert: TcpffeeStickTableNearlyFull
         expr: tcpffee_stick_entries >= 0.95 * tcpffee_stick_max_entries > 0

@@ -238,6 +238,8 @@ scrape_configs:
       - targets: [\"192.0.2.1:2340\"]
 ```
 
+By default, only this host reaches the socket. For a Prometheus elsewhere, set `stats_bind_socket = \"0.0.0.0:2340\"` and
+restart. **That also exposes the stick table, with every client's address,** so let a firewall admit only Prometheus.
 If Prometheus scrapes a public name other than this host's own, list that name in `stats_hosts`.
 
 `/usr/share/doc/tcpffee/examples/` (in the source tree `packaging/monitoring/`) has alert rules for Prometheus

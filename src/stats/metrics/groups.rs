@@ -2,9 +2,12 @@
 
 use super::Snapshot;
 use super::format::{MAX_SERIES, Metric, OTHER, Series, Text, counter, gauge, histogram};
+use crate::config::GroupId;
 use crate::groups::Status;
 use crate::proxy::{End, GroupTraffic};
+use crate::stats::api::Statistics;
 use crate::stats::api::groups::Group;
+use crate::stats::api::health::is_failing;
 use crate::stats::api::services::ServiceSummary;
 
 /// The value of the label `group` for connections that ended before they got a group.
@@ -22,6 +25,15 @@ pub(super) const SERVICES: &[Metric<Vec<ServiceSummary>>] = &[
         |services, out| by_service(services, out, |it| it.groups_up),
     ),
 ];
+
+/// A value for each group id.
+type ByGroup = Vec<([String; 1], u64)>;
+
+pub(super) const FAILING: &[Metric<ByGroup>] = &[gauge(
+    "tcpffee_group_failing",
+    "Whether a group is shown as Failing: its checks keep it out, or its server refuses clients, hangs up or is silent.",
+    |series, out| out.limited(MAX_SERIES, ["group"], &[], series, None),
+)];
 
 const GROUPS: &[Metric<Snapshot>] = &[
     gauge(
@@ -122,6 +134,20 @@ const TRAFFIC: &[Metric<GroupTraffic>] = &[
         |traffic, out| out.durations(&[], &traffic.session_time),
     ),
 ];
+
+/// Returns the series of [`FAILING`]. A snapshot alone does not show failures, so all values are 0
+/// without `statistics`.
+pub(super) fn failing(node: &Snapshot, statistics: Option<&Statistics>) -> ByGroup {
+    let running = statistics.map(|it| (it.sources.proxy.in_force(), it.sources.clock.now()));
+    let series = node.groups.iter().map(|group| {
+        let fails = running.as_ref().is_some_and(|(generation, now)| {
+            let found = generation.groups.get(GroupId(group.id));
+            found.is_some_and(|it| is_failing(it, *now))
+        });
+        ([group.id.to_string()], u64::from(fails))
+    });
+    series.collect()
+}
 
 pub fn write(node: &Snapshot, text: &mut Text) {
     text.write(GROUPS, &[(&[], node)]);

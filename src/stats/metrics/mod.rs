@@ -109,6 +109,8 @@ impl Snapshot {
             &[(&[], &proxy.map_or(0, View::keys_missing))],
         );
         text.write(groups::SERVICES, &[(&[], &services)]);
+        let failing = groups::failing(self, statistics);
+        text.write(groups::FAILING, &[(&[], &failing)]);
         groups::write(self, &mut text);
         text.write(checks::METRICS, &[(&[], self)]);
         cluster::write(&self.raft, &mut text);

@@ -356,3 +356,63 @@ tests:
             exp_annotations:
               summary: "a loses log lines"
               description: "Its standard error is not read fast enough for what RUST_LOG logs."
+  - interval: 1m
+    input_series:
+      - series: 'up{job="tcpffee",instance="a"}'
+        values: '0+0x20'
+      - series: 'up{job="tcpffee",instance="b"}'
+        values: '1+0x20'
+      - series: 'up{job="proxies",instance="c"}'
+        values: '1 0+0x20'
+      - series: 'tcpffee_build_info{job="proxies",instance="c"}'
+        values: '1 stale'
+      - series: 'up{job="printers",instance="d"}'
+        values: '0+0x20'
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: TcpffeeDown
+        exp_alerts:
+          - exp_labels: { severity: critical, job: tcpffee, instance: a }
+            exp_annotations:
+              summary: "a does not answer"
+              description: "The proxy or its machine is down, or Prometheus cannot reach its stats_bind_socket."
+          - exp_labels: { severity: critical, job: proxies, instance: c }
+            exp_annotations:
+              summary: "c does not answer"
+              description: "The proxy or its machine is down, or Prometheus cannot reach its stats_bind_socket."
+  - interval: 1m
+    input_series:
+      - series: 'tcpffee_group_failing{instance="a",group="1"}'
+        values: '1+0x20'
+      - series: 'tcpffee_group_failing{instance="a",group="2"}'
+        values: '0+0x8 1 1'
+      - series: 'tcpffee_group_failing{instance="a",group="3"}'
+        values: '1+0x20'
+      - series: 'tcpffee_check_target_failing{instance="a",group="3"}'
+        values: '1+0x20'
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: TcpffeeGroupFailing
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: a, group: "1" }
+            exp_annotations:
+              summary: "group 1 of a is Failing"
+              description: "Its server refuses clients, hangs up or is silent, or a check keeps it out. `tcpffee status` on the instance gives the reason."
+  - interval: 1m
+    input_series:
+      - series: 'tcpffee_connections_accepted_total{instance="a",port="21"}'
+        values: '0+100x20'
+      - series: 'tcpffee_connections_ended_total{instance="a",group="1",reason="group_full"}'
+        values: '0+25x20'
+      - series: 'tcpffee_connections_ended_total{instance="a",group="1",reason="connect_failed"}'
+        values: '0+1x20'
+      - series: 'tcpffee_connections_ended_total{instance="a",group="1",reason="denied"}'
+        values: '0+50x20'
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: TcpffeeConnectionsFailing
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: a, reason: group_full }
+            exp_annotations:
+              summary: "25% of the connections to a end with group_full"
+              description: "/api/v1/failures on the instance lists the clients, and `tcpffee explain CLIENT` gives advice."

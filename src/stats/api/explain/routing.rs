@@ -6,6 +6,7 @@ use crate::config::Balance;
 use crate::groups::{Group, Status};
 use crate::net::address::Port;
 use crate::proxy::End;
+use crate::stats::api::health::shown_status;
 use crate::stick_table::listing::EntryView;
 use crate::stick_table::{
     KeyRef, awaits_first_checks, candidates_for, evictable, exclusions, is_refused_strictly,
@@ -46,7 +47,9 @@ impl Forecaster<'_> {
         let leaves = |group: &Group, why| format!("it leaves {}, {why}", group.title());
         forecast.note(match groups.of_stick(stick.group) {
             None => "the group of its stick is no longer configured".to_owned(),
-            Some(it) if !it.status().is_usable() => format!("its stick has {}", with_status(it)),
+            Some(it) if !it.status().is_usable() => {
+                format!("its stick has {}", self.with_status(it))
+            }
             Some(it) if it.settings.has_left() => leaves(it, "whose address has left (discover)"),
             Some(it) => leaves(it, "since another comes first (failback, clients)"),
         });
@@ -56,7 +59,7 @@ impl Forecaster<'_> {
     /// Adds the forecast for a known client whose stick points to the usable `group`.
     fn stay(&self, forecast: &mut Forecast, stick: &EntryView, group: &Group, port: Port) {
         let (groups, key) = (&self.generation.groups, stick.key.as_ref());
-        forecast.note(format!("its stick has {}", with_status(group)));
+        forecast.note(format!("its stick has {}", self.with_status(group)));
         if !group.serves(port) {
             let why = format!("that group {}", group.why_unserved(port));
             return forecast.warn(Outcome::Refused, End::NoTarget, why);
@@ -191,6 +194,8 @@ impl Forecaster<'_> {
         }
         let out = exclusions(groups, port, key, now);
         for (group, why) in out.iter().take(MAX_GROUPS) {
+            let shown = format!("is {}:", shown_status(group, now));
+            let why = why.replacen(&format!("is {}:", group.status()), &shown, 1);
             forecast.note(format!("{} {why}", group.title()));
         }
         if out.len() > MAX_GROUPS {
@@ -247,11 +252,12 @@ impl Forecaster<'_> {
         );
         false
     }
-}
 
-fn with_status(group: &Group) -> String {
-    match group.status() {
-        Status::Up => format!("{}, which is Up", group.title()),
-        status => format!("{}, which is {status}: {}", group.title(), group.reason()),
+    fn with_status(&self, group: &Group) -> String {
+        let shown = shown_status(group, self.sources.clock.now());
+        match group.status() {
+            Status::Up => format!("{}, which is {shown}", group.title()),
+            _ => format!("{}, which is {shown}: {}", group.title(), group.reason()),
+        }
     }
 }
