@@ -18,6 +18,37 @@ use crate::control::command::ExplainQuery;
 use crate::control::order::Order;
 use crate::control::rebalance::Rebalance;
 
+/// The headings of `--help`, each with its commands.
+const HEADINGS: [(&str, &[&str]); 5] = [
+    ("Get started", &["demo", "check", "help"]),
+    ("Run the proxy", &["run", "reload", "upgrade", "stop"]),
+    ("See what happens", &["status", "explain", "log"]),
+    (
+        "Manage servers and clients",
+        &["drain", "disable", "enable", "sticks", "connections"],
+    ),
+    ("Manage a cluster", &["evacuate", "cluster"]),
+];
+
+/// Returns the layout of `--help`. It lists the commands itself, because clap has only one heading
+/// for them.
+fn help_template() -> String {
+    let mut program = Task::augment_subcommands(clap::Command::new("tcpffee"));
+    program.build(); // adds the command `help`
+    let styles = program.get_styles();
+    let (header, literal) = (styles.get_header(), styles.get_literal());
+    let mut text = "{about}\n\n{usage-heading} {usage}\n".to_owned();
+    for (heading, names) in HEADINGS {
+        text += &format!("\n{header}{heading}:{header:#}\n");
+        for name in names {
+            if let Some(about) = program.find_subcommand(name).and_then(|it| it.get_about()) {
+                text += &format!("  {literal}{name:11}{literal:#}  {about}\n");
+            }
+        }
+    }
+    format!("{text}\n{header}Options:{header:#}\n{{options}}{{after-help}}")
+}
+
 /// Returns the text at the end of `--help`: examples, exit codes and environment variables.
 fn after_help() -> String {
     [EXAMPLES, &exit::help(), MORE_HELP].join("\n\n")
@@ -101,6 +132,7 @@ fn long_version() -> &'static str {
 /// A sticky TCP and UDP load balancer: one client, one server group, on every port.
 #[derive(Debug, Parser)]
 #[command(name = "tcpffee", version, long_version = long_version(), after_help = after_help())]
+#[command(help_template = help_template())]
 pub struct Arguments {
     /// Configuration file, instead of TCPFFEE_CONFIG_PATH or /etc/tcpffee/tcpffee.toml
     #[arg(long, short, value_name = "PATH", global = true, value_hint = ValueHint::FilePath)]

@@ -13,7 +13,7 @@ use crate::config::StateDir;
 use crate::control::command::Command;
 use crate::control::order::{Order, time};
 use crate::stats::remaining::Remaining;
-use crate::util::counted;
+use crate::util::{counted, shell_word};
 
 /// The pause between two polls of the draining group during `drain --wait`.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -97,6 +97,9 @@ fn wait(
                 print_error(&format!(
                     "group {group} is not empty after {waited}: {summary}"
                 ));
+                if let Some(remedy) = remedy(group, &last) {
+                    print_error(&process.with_options(&remedy));
+                }
                 return Ok(Exit::Refused);
             }
             if printed
@@ -104,11 +107,11 @@ fn wait(
                 .is_none_or(|(at, it)| *it != summary && at.elapsed() >= PRINT_INTERVAL)
             {
                 print(&format!("{waited}: {summary}"));
-                if let Some(key) = last.everybody.as_ref().filter(|_| printed.is_none()) {
-                    let hint = format!(
-                        "  this stick never expires; use `tcpffee sticks move '{key}' GROUP --close`"
-                    );
-                    print(&process.with_options(&hint));
+                if printed.is_none()
+                    && last.everybody.is_some()
+                    && let Some(remedy) = remedy(group, &last)
+                {
+                    print(&process.with_options(&remedy));
                 }
                 printed = Some((Instant::now(), summary));
             }
@@ -120,6 +123,24 @@ fn wait(
             Err(_) => last.doubts = vec!["the process does not answer".to_owned()],
         }
     }
+}
+
+/// Returns a line with the command that empties a draining group, if the group still has clients.
+fn remedy(group: &str, left: &Remaining) -> Option<String> {
+    if let Some(key) = &left.everybody {
+        return Some(format!(
+            "  this stick never expires; use `tcpffee sticks move '{key}' GROUP --close`"
+        ));
+    }
+    if left.sticks > 0 {
+        let remedy = "  clients stay as long as they keep returning; `tcpffee sticks rebalance` moves \
+                      the idle ones, and with `--idle 0 --close` the others too";
+        return Some(remedy.to_owned());
+    }
+    let group = shell_word(group);
+    (left.connections > 0).then(|| {
+        format!("  `tcpffee connections close --group {group}` closes a node's connections")
+    })
 }
 
 fn request(

@@ -11,6 +11,7 @@ use super::api::stick_table::StickSelection;
 use crate::control::command::{ExplainQuery, StatusSource};
 use crate::control::stick_line::ExportPosition;
 use crate::control::{ConnectionsFilter, Response, ResponseKind, SticksQuery, address_filter};
+use crate::logging;
 use crate::stick_table::Cursor;
 
 /// The maximum number of sticks or connections in one response on the control socket.
@@ -33,7 +34,11 @@ impl StatusSource for Statistics {
         let end = std::iter::once_with(|| {
             let (overview, health) = (self.node_overview(), self.health());
             let cluster = json!({ "raft": self.raft(), "peers": self.nodes() });
-            let end = json!({ "overview": overview, "services": self.services(), "health": health, "cluster": cluster });
+            let log_filter = logging::change_filter(None).ok().map(|(filter, _)| filter);
+            let end = json!({
+                "overview": overview, "services": self.services(), "health": health, "cluster": cluster,
+                "log_filter": log_filter.filter(|it| it != logging::DEFAULT_FILTER),
+            });
             line(ResponseKind::Done, Ok(end))
         });
         Box::new(groups.chain(end))

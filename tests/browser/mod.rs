@@ -107,7 +107,7 @@ fn the_dashboard_shows_what_is_left_of_a_draining_group_and_no_negative_rates() 
     };
     assert_eq!(
         sentence(3, 1, "41.3"),
-        "3 sticks, 1 connection left, drained in at most 42 s"
+        "3 sticks, 1 connection left, empty in 42 s if no client returns"
     );
     assert_eq!(
         sentence(1, 2, "null"),
@@ -327,7 +327,7 @@ fn a_failing_check_is_shown_with_its_target_and_last_results() {
     browser.wait_until("a bar of a passed check is drawn", &drawn("passed"));
     assert_eq!(browser.evaluate(&drawn("failed")), json!(false));
     ward.set_well(false);
-    browser.wait_text(&format!("{check} h4"), "makes the group Disabled");
+    browser.wait_text(&format!("{check} h4"), "keeps all clients away");
     browser.wait_text(&format!("{check} .state"), "failing");
     browser.wait_text(&format!("{check} .trouble"), "503");
     browser.wait_until("a bar of a failed check is drawn", &drawn("failed"));
@@ -339,7 +339,8 @@ fn a_failing_check_is_shown_with_its_target_and_last_results() {
         "{label}"
     );
     browser.wait_text("[data-group=\"0\"] .status", "Failing");
-    browser.wait_text("[data-group=\"0\"] .progress", "Disabled");
+    browser.wait_text("[data-group=\"0\"] .progress", "It gets no clients");
+    browser.wait_text("#verdict-concerns", "group 0 is Failing: health check");
     assert_clean(&mut browser, &fleet);
 }
 
@@ -437,6 +438,27 @@ fn a_witness_is_called_one_and_nodes_are_named_by_host() {
     let unwanted =
         r"(document.title + document.body.innerText).match(/.*(03(:\w\w){5}|Services).*/g)";
     assert_eq!(browser.evaluate(unwanted), json!(null));
+    assert_clean(&mut browser, &fleet);
+}
+
+#[test]
+#[ignore = "needs chromium"]
+fn a_failing_group_is_not_counted_as_up_and_the_virtual_ip_is_shown() {
+    let mut browser = open();
+    let fleet = Fleet::new(0);
+    let (own, dead) = (fleet.block.address(0, 2), fleet.block.backend(0));
+    let _proxy = Proxy::start(&Settings::of_file(&format!(
+        "peers = [{{ host = '{own}' }}]\nservers = '{dead}'\n{}
+        [services.other]\nbind_addr = '192.0.2.200'\nfreebind = true\nports = 5289\nservers = '{dead}'",
+        fleet.settings.clone().set("connect_timeout", 0.3).text()
+    )));
+    open_dashboard(&mut browser, &fleet);
+    browser.wait_text("#verdict-headline", "All is well");
+    client::expect_reset(fleet.block.client(0), fleet.listener(5280));
+    browser.wait_text("#groups-summary", "1 failing, 1 up");
+    browser.wait_text("#services li", "0 of 1 group up, 1 failing");
+    browser.wait_text("#verdict-summary", "1 of 2 groups up");
+    browser.wait_text("#verdict-summary", "not hold the virtual IP 192.0.2.200");
     assert_clean(&mut browser, &fleet);
 }
 

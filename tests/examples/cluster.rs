@@ -148,4 +148,8 @@ fn a_cluster_is_set_up_and_operated_as_printed() {
     for example in examples(PAGE) {
         cluster.run(&example);
     }
+    let [holder, other] = &cluster.nodes;
+    holder.host().ip("address add 10.77.0.200/24 dev eth0");
+    succeeds(holder, "tcpffee status | grep 'node holds 10.77.0.200'");
+    succeeds(other, "tcpffee status | grep 'does not hold 10.77.0.200'");
 }

@@ -25,7 +25,7 @@ fn machine() -> Machine {
 /// The servers of an example run in the background, and take a moment to start.
 fn wait_for_servers(machine: &Machine) {
     let all = "for place in 11:5280 11:5281 12:5280 12:5281; do curl http://127.0.0.$place/; done
-        ! tcpffee status | grep Disabled";
+        ! tcpffee status | grep Failing";
     eventually("both groups are up", || machine.shell(all).is_success);
 }
 

@@ -41,6 +41,24 @@ fn it_names_who_is_left_and_returns_when_nobody_is() {
 }
 
 #[test]
+fn no_end_is_promised_and_a_timeout_names_the_remedy() {
+    let scene = Scene::start(FILE);
+    let give_up = || {
+        scene
+            .proxy
+            .subcommand(&words("drain a --wait --timeout 0.001"))
+    };
+    assert_eq!(scene.ask(0, 5280), "a");
+    expect(&give_up(), 1, &["sticks rebalance"]);
+    eventually("status names the condition", || {
+        scene.command("status").contains("if no client returns")
+    });
+    let _open = scene.open(0, 5280, b"");
+    scene.command(&format!("sticks remove {}", scene.block.client(0)));
+    expect(&give_up(), 1, &["connections close --group"]);
+}
+
+#[test]
 fn it_fails_if_the_drain_ends_and_says_how_everybody_leaves() {
     let scene = Scene::start(&format!("key = 'everybody'\n{FILE}"));
     assert_eq!(scene.ask(0, 5280), "a");

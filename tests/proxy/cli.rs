@@ -38,22 +38,16 @@ fn help_has_examples_exit_codes_and_every_task() {
     assert_eq!(output.status.code(), Some(0));
     let text = stdout(&output);
     for part in [
-        "run",
-        "check",
-        "reload",
-        "stop",
-        "status",
-        "sticks",
-        "drain",
-        "disable",
-        "enable",
-        "cluster",
-        "demo",
+        "Manage servers and clients:\n  drain ",
         "--config",
         "Examples:",
         "Exit codes:",
     ] {
         assert!(text.contains(part), "{part} is missing in\n{text}");
+    }
+    for command in <tcpffee::cli::Arguments as clap::CommandFactory>::command().get_subcommands() {
+        let row = format!("\n  {}  ", command.get_name());
+        assert_eq!(text.matches(&row).count(), 1, "{row} needs one heading");
     }
     let version = concat!("tcpffee ", env!("CARGO_PKG_VERSION"), "\n");
     assert_eq!(stdout(&tcpffee(&["-V"])), version);
@@ -383,6 +377,11 @@ fn the_demo_shows_stickiness_and_leaves_nothing_behind() {
             line.contains("client=127.0.0.5:") && line.contains("target=127.0.0.12:5280")
         });
 
+        for end in [" status", " explain 127.0.0.5"] {
+            let line = printed.wait(end, |line| line.trim_end().ends_with(end));
+            let output = Command::new("sh").args(["-c", &line]).output().unwrap();
+            assert_eq!(output.status.code(), Some(0), "{}", stderr(&output));
+        }
         drain_birch_and_reload(&printed);
         let pid = Pid::from_raw(i32::try_from(demo.id()).unwrap()).unwrap();
         kill_process(pid, Signal::INT).unwrap();

@@ -43,6 +43,7 @@ fn groups_follow_the_name_and_one_that_leaves_is_drained_then_forgotten() {
 
         list(&names, [b, c]);
         eventually_within(SOON, "it has left", || count(&scene, "Draining") == 1);
+        assert!(!scene.command("status").contains("Failing"));
         assert_eq!(distinct((1..9).map(|it| scene.ask(it, 5281))), ["b", "c"]);
         scene.proxy.upgrade();
         assert_eq!(scene.ask(0, 5281), "a");

@@ -10,6 +10,7 @@ use std::path::PathBuf;
 use std::{env, fs, io, process};
 
 use crate::config::{self, Checked, Environment, GroupSettings, Problems, TargetAddr};
+use crate::util::shell_word;
 use server::Server;
 
 #[cfg(not(test))]
@@ -100,12 +101,18 @@ impl DemoServers {
         let proxy = config.top_level().bind_addrs.first();
         let proxy = proxy.map_or_else(String::new, ToString::to_string);
         let program = env::current_exe().unwrap_or_else(|_| "tcpffee".into());
-        let (program, directory) = (program.display(), self.directory.0.display());
+        let [program, pid_path] = [program, self.directory.0.join(PID_NAME)]
+            .map(|it| shell_word(&it.display().to_string()));
+        let tcpffee = format!("TCPFFEE_PID_PATH={pid_path} {program}");
+        let directory = self.directory.0.display();
         format!(
             "\nThe proxy on {proxy} has three servers: {}. Try in another terminal:\n\n{}\n\
+             Show the groups, and what happens to one client:\n\n  \
+             {tcpffee} status\n  \
+             {tcpffee} explain 127.0.0.5\n\n\
              A client keeps its server until it has sent nothing for {} s.\n\
              Edit {directory}/{CONFIG_NAME}, for example add drain = true to a group, and reload it:\n\n  \
-             TCPFFEE_PID_PATH={directory}/{PID_NAME} {program} reload\n\n\
+             {tcpffee} reload\n\n\
              Ctrl-C ends the demo.\n",
             servers.join(", "),
             commands(&proxy, &config.top_level().ports, config.stats_bind_socket),

@@ -20,7 +20,9 @@ pub(super) struct Service {
     pub name: Option<String>,
     ports: String,
     groups: u64,
+    #[serde(skip)]
     groups_up: u64,
+    #[serde(skip)]
     groups_failing: u64,
     sticks: u64,
     connections: u64,
@@ -47,6 +49,21 @@ pub(super) struct Group {
     pub bytes_out: u64,
     drained: bool,
     draining: Option<Draining>,
+    healthchecks: Vec<Check>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct Check {
+    targets: Vec<CheckTarget>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct CheckTarget {
+    target: String,
+    last_result: Option<String>,
+    last_error: Option<String>,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -59,6 +76,17 @@ struct Target {
 #[serde(default)]
 struct Draining {
     drained_in_at_most_seconds: Option<f64>,
+}
+
+/// Counts each service's groups by the word that the table of groups shows. The API's own counts
+/// overlap, because a failing group can have the status Up.
+pub(super) fn count_groups(services: &mut [Service], groups: impl Iterator<Item = Group>) {
+    for group in groups {
+        if let Some(service) = services.iter_mut().find(|it| it.name == group.service) {
+            service.groups_up += u64::from(group.shown_status() == "Up");
+            service.groups_failing += u64::from(group.failing);
+        }
+    }
 }
 
 pub(super) fn service_table(services: &[Service]) -> Vec<String> {
@@ -137,7 +165,7 @@ pub(super) fn group_table(mut groups: Vec<&Group>, rates: Option<&Rates<'_>>) ->
         row.extend(has_numbers.then(|| group.number().map_or("-".to_owned(), |id| id.to_string())));
         row.extend([
             escaped(group.name.as_deref().unwrap_or("")),
-            escaped(&group.status),
+            escaped(group.shown_status()),
             group.sticks.to_string(),
             group.connections.to_string(),
         ]);
@@ -155,6 +183,36 @@ impl Group {
     /// name, because such an id means nothing to an operator.
     fn number(&self) -> Option<u32> {
         Some(self.id).filter(|&id| !GroupId(id).may_be_derived() || self.name.is_none())
+    }
+
+    /// Returns the word for the STATUS column. The status alone does not tell a dead server from
+    /// one that an operator has taken out.
+    fn shown_status(&self) -> &str {
+        if self.failing {
+            "Failing"
+        } else {
+            &self.status
+        }
+    }
+
+    /// Returns the health page's warning about the status of this failing group, in the words of
+    /// the table. Returns `None` for any other warning.
+    pub fn reworded_warning(&self, warning: &str) -> Option<String> {
+        let (label, status) = (&self.label, &self.status);
+        (self.failing && warning.starts_with(&format!("group {label} is {status}: ")))
+            .then(|| format!("group {} is Failing: {}", escaped(label), self.reason()))
+    }
+
+    /// Returns the error of a check that has just failed, unless the group's reason has that error.
+    /// The reason dates from the moment when the check took the group out.
+    fn latest_check_error(&self) -> Option<String> {
+        let targets = self.healthchecks.iter().flat_map(|it| &it.targets);
+        let mut failed = targets.filter(|it| it.last_result.as_deref() == Some("failed"));
+        failed.find_map(|it| {
+            let error = it.last_error.as_deref()?;
+            (!self.reason.contains(error))
+                .then(|| escaped(&format!("latest check of {}: {error}", it.target)))
+        })
     }
 
     pub fn matches(&self, filter: &str) -> bool {
@@ -176,8 +234,9 @@ impl Group {
         if !self.reason.is_empty() {
             parts.push(escaped(&self.reason));
         } else if self.failing {
-            parts.push("clients' connects to it fail".to_owned());
+            parts.push("its server has failed clients in the last minute".to_owned());
         }
+        parts.extend(self.latest_check_error());
         if self.failing {
             // Show no drain progress, because the cause is a failed server, not an operator's
             // drain.
@@ -187,7 +246,10 @@ impl Group {
             let end = draining
                 .drained_in_at_most_seconds
                 .map_or_else(String::new, |seconds| {
-                    format!(", drained in at most {}", duration(seconds.ceil()))
+                    format!(
+                        ", empty in {} if no client returns",
+                        duration(seconds.ceil())
+                    )
                 });
             parts.push(format!(
                 "{}, {} left{end}",

@@ -3,6 +3,7 @@
 mod cluster; // the lines about the cluster
 mod groups; // the tables of services and groups
 
+use std::collections::BTreeMap;
 use std::io::{IsTerminal, Write};
 use std::process::ExitCode;
 use std::thread;
@@ -19,7 +20,8 @@ use crate::control::command::Command;
 use crate::util::counted;
 use cluster::{Cluster, node_name};
 use groups::{
-    Group, MAX_LISTED_GROUPS, Service, group_table, service_table, troubled_groups_table,
+    Group, MAX_LISTED_GROUPS, Service, count_groups, group_table, service_table,
+    troubled_groups_table,
 };
 
 /// The time between two updates of `status --watch`.
@@ -113,10 +115,12 @@ impl Snapshot {
             let group = progress.data.as_ref().and_then(|data| data.get("group"));
             groups.extend(group.cloned());
         })?;
+        let mut data = response.data.unwrap_or_default();
+        let mut services = Vec::<Service>::deserialize(&data["services"]).unwrap_or_default();
+        count_groups(&mut services, groups.iter().flat_map(Group::deserialize));
         if let Some(text) = &filter.filter {
             groups.retain(|group| Group::deserialize(group).is_ok_and(|it| it.matches(text)));
         }
-        let mut data = response.data.unwrap_or_default();
         let json = json!({
             "overview": data["overview"].take(),
             "groups": groups,
@@ -125,7 +129,8 @@ impl Snapshot {
         });
         let mut node =
             Node::deserialize(&json).map_err(|error| Failure::bad_response("status", &error))?;
-        node.services = Vec::deserialize(&data["services"]).unwrap_or_default();
+        node.services = services;
+        node.log_filter = data["log_filter"].as_str().map(escaped);
         Ok(Snapshot { json, node })
     }
 
@@ -154,6 +159,9 @@ struct Node {
     overview: Overview,
     #[serde(skip)]
     services: Vec<Service>,
+    /// The log filter in force, unless it is the default.
+    #[serde(skip)]
+    log_filter: Option<String>,
     groups: Vec<Group>,
     health: Health,
     #[serde(default)]
@@ -167,6 +175,7 @@ struct Overview {
     node: Option<String>,
     host: Option<String>,
     witness: bool,
+    virtual_ips: BTreeMap<String, bool>,
     started: String,
     uptime_seconds: f64,
     generation: u64,
@@ -180,7 +189,7 @@ struct Totals {
     connections: u64,
     max_connections: u64,
     accepted: u64,
-    ended: std::collections::BTreeMap<String, u64>,
+    ended: BTreeMap<String, u64>,
     bytes_in: u64,
     bytes_out: u64,
     udp: Udp,
@@ -261,10 +270,13 @@ impl Node {
                 .iter()
                 .map(|it| format!("  reason: {}", escaped(it))),
         );
-        head.extend(warnings.map(|it| format!("  warning: {}", escaped(it))));
+        head.extend(warnings.map(|line| {
+            let reworded = self.groups.iter().find_map(|it| it.reworded_warning(line));
+            format!("  warning: {}", reworded.unwrap_or_else(|| escaped(line)))
+        }));
         let cluster = Vec::from_iter(self.cluster.iter().flat_map(Cluster::lines));
         if self.overview.witness {
-            return [head, cluster].concat().join("\n");
+            return [head, self.node_lines(), cluster].concat().join("\n");
         }
         let mut parts = vec![head];
         if self
@@ -279,6 +291,7 @@ impl Node {
             self.totals(rates)
                 .into_iter()
                 .chain(self.overview.totals.udp.line())
+                .chain(self.node_lines())
                 .chain(cluster)
                 .collect(),
         );
@@ -291,6 +304,19 @@ impl Node {
             }
         }
         parts.join(&String::new()).join("\n")
+    }
+
+    /// Returns a line for each virtual IP, and one for a log filter that is not the default.
+    fn node_lines(&self) -> Vec<String> {
+        let addresses = self.overview.virtual_ips.iter().map(|(ip, &is_held)| {
+            let verb = if is_held { "holds" } else { "does not hold" };
+            format!("virtual IP   this node {verb} {}", escaped(ip))
+        });
+        let log = self
+            .log_filter
+            .iter()
+            .map(|it| format!("log filter   {it}"));
+        addresses.chain(log).collect()
     }
 
     fn title(&self) -> String {
@@ -427,7 +453,7 @@ mod tests {
              \n\
              GROUP  NAME         STATUS    STICKS  CONNECTIONS  REASON\n    \
                  0  alder        Up             2            2  3 connections waiting for one of its 2 places\n   \
-                12  b\\u{1b}irch  Draining       3            1  drain = true; 3 sticks, 1 connection left, drained in at most 42 s\n   \
+                12  b\\u{1b}irch  Draining       3            1  drain = true; 3 sticks, 1 connection left, empty in 42 s if no client returns\n   \
                 13               Disabled       0            0  disabled = true; drained"
         );
     }

@@ -1,6 +1,7 @@
 //! Serves `/api/v1/`, which gives an overview of the node: version, uptime and totals.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::MutexGuard;
 use std::time::SystemTime;
 
@@ -11,6 +12,7 @@ use utoipa::ToSchema;
 use super::process::Process;
 use super::{Statistics, seconds};
 use crate::groups::Status;
+use crate::net::sys;
 use crate::proxy::End;
 use crate::proxy::generation::Generation;
 use crate::stats::request::Request;
@@ -79,6 +81,9 @@ pub(in crate::stats) struct NodeOverview {
     /// Number of connections that were refused, or that failed before they reached a server. The
     /// count begins when the node starts.
     failed: u64,
+    /// The virtual IPs of a cluster, each with whether this node holds it. They are the
+    /// `movable_addresses`, and each `bind_addr` with `freebind`.
+    virtual_ips: BTreeMap<String, bool>,
 }
 
 /// The node's connection and traffic totals. Counters begin when the node starts, and continue
@@ -261,7 +266,26 @@ impl Statistics {
                 .filter(|(end, _)| end.is_refusal())
                 .map(|(_, count)| count)
                 .sum(),
+            virtual_ips: self.virtual_ips(),
         }
+    }
+
+    fn virtual_ips(&self) -> BTreeMap<String, bool> {
+        let config = &self.sources.proxy.in_force().config;
+        if self.sources.cluster.is_none() || config.is_witness {
+            return BTreeMap::new();
+        }
+        let Ok(held) = sys::interface_addresses() else {
+            return BTreeMap::new();
+        };
+        let is_of_node = |ip: IpAddr| config.peers.iter().any(|it| it.host.parse() == Ok(ip));
+        let services = config.services.iter().filter(|it| it.freebind);
+        services
+            .flat_map(|it| &it.bind_addrs)
+            .filter(|&&ip| !ip.is_unspecified() && !ip.is_loopback() && !is_of_node(ip))
+            .chain(&config.movable_addresses)
+            .map(|ip| (ip.to_string(), held.contains(ip)))
+            .collect()
     }
 
     fn totals(&self, generation: &Generation) -> Totals {

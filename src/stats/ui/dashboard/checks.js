@@ -26,7 +26,7 @@ export function checkView() {
 function title({ kind, path, interval_seconds: interval, fall_action: action, observation, verdict }) {
   const what = [kind.toUpperCase(), path].filter(Boolean).join(" ");
   const differs = observation === verdict ? "" : `, ${observation} on this node, ${verdict} in the cluster`;
-  const effect = action === "Up" ? ", only watches" : `, makes the group ${action}`;
+  const effect = { Up: ", only watches", Draining: ", keeps new clients away", Disabled: ", keeps all clients away" }[action];
   const consequence = verdict === "failing" ? effect : "";
   return `${what} every ${duration(interval)}${consequence}${differs}`;
 }

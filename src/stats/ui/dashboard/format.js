@@ -92,7 +92,7 @@ export function drainingSentence(draining) {
   if (limit === null) {
     return `${left}, no time limit while connections stay open`;
   }
-  return `${left}, drained in at most ${duration(Math.ceil(limit))}`;
+  return `${left}, empty in ${duration(Math.ceil(limit))} if no client returns`;
 }
 
 /** `[21, 22, 23, 80]` as "21–23, 80". */

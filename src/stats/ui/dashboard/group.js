@@ -16,6 +16,9 @@ export const STATES = Object.keys(LEVELS);
 /** The status alone does not tell a crashed server from one that an operator has taken out. */
 export const stateOf = ({ failing, status }) => (failing ? "Failing" : status);
 
+/** Counts groups by `stateOf`. The API's own counts overlap, because a failing group can have the status Up. */
+export const countIn = (state, groups) => groups.filter((group) => stateOf(group) === state).length;
+
 /** "mail/birch", or "Group 1 (birch)" if the file gives the group a number. */
 export const titleOf = ({ id, label }) => (label.split(" ")[0] === `${id}` ? `Group ${label}` : label);
 
@@ -94,7 +97,7 @@ function parts(group) {
 }
 
 function reasonOf({ reason, failing }) {
-  return reason === "" && failing ? "connects to its server have failed lately" : reason;
+  return reason === "" && failing ? "its server has failed clients in the last minute" : reason;
 }
 
 function showState(part, group, since) {
@@ -121,7 +124,7 @@ function roleOf({ backup, weight }) {
 /** What happens to the clients of a group that is failing or not Up. */
 function progressOf({ status, failing, draining, drained, sticks, connections }) {
   if (failing) {
-    return status === "Up" ? "Its status is still Up" : `${status}: it gets no new clients`;
+    return { Up: "Its clients stay", Draining: "It gets no new clients", Disabled: "It gets no clients" }[status];
   }
   if (drained) {
     return status === "Draining"

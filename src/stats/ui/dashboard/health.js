@@ -2,6 +2,7 @@
 
 import { byId, el, syncChildren, mark, setText, setAttribute, setMark, show } from "./dom.js";
 import { clock, count, counted } from "./format.js";
+import { countIn } from "./group.js";
 
 /** Further reasons and warnings are folded away. */
 const SHOWN_CONCERNS = 4;
@@ -11,17 +12,24 @@ const verdictMark = mark();
 byId("verdict-mark").append(verdictMark);
 
 /** Shows the health with its reasons and warnings. */
-export function showHealth(health, overview) {
+export function showHealth(health, overview, groups) {
   const { level, headline, word } = judge(health);
   setAttribute(verdict, "data-level", level);
   setMark(verdictMark, level);
   setText(byId("verdict-headline"), headline);
-  setText(byId("verdict-summary"), summary(overview));
+  setText(byId("verdict-summary"), summary(overview, groups));
   showConcerns(numbered([
     ...health.reasons.map((text) => ({ level: "bad", text })),
-    ...health.warnings.map((text) => ({ level: "warning", text })),
+    ...health.warnings.map((text) => ({ level: "warning", text: reworded(text, groups) })),
   ]));
   setTitle(word, overview);
+}
+
+/** A warning about the status of a failing group, with the word that the list of groups shows. */
+function reworded(warning, groups) {
+  const start = ({ label, status }) => `group ${label} is ${status}: `;
+  const group = groups.find((group) => group.failing && warning.startsWith(start(group)));
+  return group ? `group ${group.label} is Failing: ${warning.slice(start(group).length)}` : warning;
 }
 
 function showConcerns(concerns) {
@@ -50,12 +58,14 @@ function judge({ status, reasons, warnings }) {
   return { level: "good", headline: "All is well", word: "ok" };
 }
 
-function summary({ totals, witness }) {
+function summary({ totals, witness, virtual_ips: virtualIps = {} }, groups) {
   if (witness) {
     return "This node is a witness: it votes, and serves no clients";
   }
-  const up = `${count(totals.groups_up)} of ${counted(totals.groups, "group")} up`;
-  return `${up}, ${counted(totals.connections, "connection")}`;
+  const up = `${count(countIn("Up", groups))} of ${counted(groups.length, "group")} up`;
+  const addresses = Object.entries(virtualIps)
+    .map(([ip, isHeld]) => `this node ${isHeld ? "holds" : "does not hold"} the virtual IP ${ip}`);
+  return [`${up}, ${counted(totals.connections, "connection")}`, ...addresses].join(" · ");
 }
 
 /** Adds a unique key to each concern. The same text may appear twice. */

@@ -22,6 +22,7 @@ const SHOWN_FAILURES = 5;
 
 let round = 0;
 let groupRounds = 1;
+let groups = [];
 let lastAnswer = new Date();
 let wake = null;
 let events = { events: [], dropped: 0 };
@@ -42,19 +43,19 @@ async function refresh() {
   document.body.toggleAttribute("data-witness", overview.witness);
   showTotals(now, overview);
   showProcess(now, overview);
-  showServices(services);
   if (pages !== null) {
-    const groups = pages.flat();
+    groups = pages.flat();
     groupRounds = Math.min(pages.length, MAX_GROUP_ROUNDS);
     setGroupNames(groups);
     showGroups(now, groups, statusTimes(events.events, groups));
   }
+  showServices(services, groups);
   showFailures(failures, searchFor);
   showEvents(events);
   if (cluster !== null) {
     showCluster(cluster.raft, overview.node, cluster.peers);
   }
-  showHealth(health, overview);
+  showHealth(health, overview, groups);
   lastAnswer = new Date(now);
   showLive(lastAnswer);
   round += 1;

@@ -2,17 +2,20 @@
 
 import { byId, el, syncChildren, mark, setText, setAttribute, setMark } from "./dom.js";
 import { count, counted, serviceTitle } from "./format.js";
+import { countIn } from "./group.js";
 
 const LEVELS = ["bad", "warning", "good"];
 
 /** Shows the services. */
-export function showServices(services) {
-  const rows = services.map((service) => ({ ...service, ...judge(service) }));
+export function showServices(services, groups) {
+  const groupsOf = ({ name }) => groups.filter(({ service = null }) => service === name);
+  const rows = services.map((service) => ({ ...service, ...judge(service, groupsOf(service)) }));
   rows.sort((a, b) => LEVELS.indexOf(a.level) - LEVELS.indexOf(b.level));
   syncChildren(byId("services"), rows, ({ name }) => name, serviceView);
 }
 
-function judge({ groups, groups_up: up, groups_failing: failing, takes_new_clients: takesNew }) {
+function judge({ takes_new_clients: takesNew }, own) {
+  const [groups, up, failing] = [own.length, countIn("Up", own), countIn("Failing", own)];
   const words = [groups === 0 ? "no server" : `${count(up)} of ${counted(groups, "group")} up`];
   if (failing > 0) {
     words.push(`${count(failing)} failing`);

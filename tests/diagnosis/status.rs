@@ -1,0 +1,82 @@
+//! `status`, `explain` and the metrics agree on which servers fail, and `status` is up to date.
+
+use super::expect;
+use crate::services::Scene;
+use crate::support::{Backend, client, eventually};
+
+#[test]
+fn a_dead_server_is_failing_everywhere_and_is_not_counted_as_up() {
+    let mut scene = Scene::start(
+        "expiration = 300\nconnect_timeout = 0.5\n[services.shop]\nports = 5280\n\
+         groups.a.portmap = '$a'\ngroups.b.portmap = '$b'\n\
+         groups.c = { portmap = '$c', healthchecks = [{ port = 9, fall = 1 }] }",
+    );
+    scene.wait_status("c", "Draining");
+    let unchecked = scene.ask(0, 5280);
+    scene.stop_server(&unchecked);
+    scene.expect_reset(0, 5280);
+    let text = expect(&scene.proxy, "status", 0, &["shop/c is Failing: health"]);
+    assert_eq!(text.matches(" Failing ").count(), 2, "{text}");
+    assert!(!text.contains("Draining"), "{text}");
+    expect(
+        &scene.proxy,
+        "status --filter shop/c",
+        0,
+        &["1 of 3        2"],
+    );
+    for (client, part) in [(0, "which is Failing"), (1, "shop/c is Failing: health")] {
+        let explain = format!("explain {}", scene.block.client(client));
+        expect(&scene.proxy, &explain, 0, &[part]);
+    }
+    assert_eq!(failing_in_metrics(&scene), 2);
+    // Programs still get the status.
+    assert_eq!(scene.list("services")[0]["groups_up"], 2);
+    assert!(scene.warnings().contains("shop/c is Draining"));
+}
+
+fn failing_in_metrics(scene: &Scene) -> usize {
+    let is_failing = |it: &&str| it.starts_with("tcpffee_group_failing{") && it.ends_with(" 1");
+    scene.metrics().lines().filter(is_failing).count()
+}
+
+#[test]
+fn a_server_that_hangs_up_is_failing_in_the_metrics() {
+    let scene = Scene::start("expiration = 300\nports = 5289\nservers = '$a'");
+    let _server = Backend::start("a", scene.block.backend(0), &[5289], |_| {});
+    assert_eq!(failing_in_metrics(&scene), 0);
+    let mut clients = (0..).map(|it| scene.block.client(it));
+    eventually("the group fails", || {
+        let from = clients.next().unwrap();
+        client::drain(&client::connect(from, scene.block.listener(5289)).unwrap());
+        failing_in_metrics(&scene) == 1
+    });
+}
+
+#[test]
+fn status_shows_the_latest_error_of_a_check() {
+    let scene = Scene::start(
+        "expiration = 9\nports = 5280\ngroups.b.portmap = '$b'\n[groups.a]\nportmap = '$a'\n\
+         healthchecks = [{ http_target = '/', port = 5289, interval = 0.2, fall = 1 }]",
+    );
+    scene.wait_status("a", "Draining");
+    let _server = Backend::start("a", scene.block.backend(0), &[5289], |it| {
+        let answer = b"HTTP/1.1 503 Busy\r\nContent-Length: 0\r\n\r\n";
+        // The check may leave at any time.
+        let _ = std::io::Write::write_all(&mut &*it.stream, answer);
+        client::drain(&it.stream);
+    });
+    eventually("status has the new error", || {
+        let text = scene.command("status");
+        text.rsplit_once("latest check of")
+            .is_some_and(|it| it.1.contains("503"))
+    });
+}
+
+#[test]
+fn status_shows_a_log_filter_other_than_the_default() {
+    let scene = Scene::start("expiration = 9\nports = 5280\nservers = '$a'");
+    scene.command("log info/port=21");
+    expect(&scene.proxy, "status", 0, &["log filter   info/port=21"]);
+    scene.command(&format!("log {}", tcpffee::logging::DEFAULT_FILTER));
+    assert!(!scene.command("status").contains("log filter"));
+}
