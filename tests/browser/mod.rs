@@ -458,7 +458,7 @@ fn a_failing_group_is_not_counted_as_up_and_the_virtual_ip_is_shown() {
     browser.wait_text("#groups-summary", "1 failing, 1 up");
     browser.wait_text("#services li", "0 of 1 group up, 1 failing");
     browser.wait_text("#verdict-summary", "1 of 2 groups up");
-    browser.wait_text("#verdict-summary", "not hold the virtual IP 192.0.2.200");
+    browser.wait_text("#identity", "not hold the virtual IP 192.0.2.200");
     assert_clean(&mut browser, &fleet);
 }
 

@@ -1,5 +1,7 @@
 //! `status`, `explain` and the metrics agree on which servers fail, and `status` is up to date.
 
+use std::net::UdpSocket;
+
 use super::expect;
 use crate::services::Scene;
 use crate::support::{Backend, client, eventually};
@@ -50,6 +52,19 @@ fn a_server_that_hangs_up_is_failing_in_the_metrics() {
         client::drain(&client::connect(from, scene.block.listener(5289)).unwrap());
         failing_in_metrics(&scene) == 1
     });
+}
+
+#[test]
+fn a_silent_udp_server_is_failing_in_the_metrics() {
+    let scene = Scene::start(
+        "expiration = 300\nports = 5280\nudp_ports = 5289\nudp_responses = 1\nconnect_timeout = 0.2\nservers = '$a'",
+    );
+    let _server = UdpSocket::bind((scene.block.backend(0), 5289)).unwrap();
+    for client in 0..3 {
+        let socket = UdpSocket::bind((scene.block.client(client), 0)).unwrap();
+        socket.send_to(b"?", scene.block.listener(5289)).unwrap();
+    }
+    eventually("the group fails", || failing_in_metrics(&scene) == 1);
 }
 
 #[test]

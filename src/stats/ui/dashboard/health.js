@@ -58,14 +58,12 @@ function judge({ status, reasons, warnings }) {
   return { level: "good", headline: "All is well", word: "ok" };
 }
 
-function summary({ totals, witness, virtual_ips: virtualIps = {} }, groups) {
+function summary({ totals, witness }, groups) {
   if (witness) {
     return "This node is a witness: it votes, and serves no clients";
   }
   const up = `${count(countIn("Up", groups))} of ${counted(groups.length, "group")} up`;
-  const addresses = Object.entries(virtualIps)
-    .map(([ip, isHeld]) => `this node ${isHeld ? "holds" : "does not hold"} the virtual IP ${ip}`);
-  return [`${up}, ${counted(totals.connections, "connection")}`, ...addresses].join(" · ");
+  return `${up}, ${counted(totals.connections, "connection")}`;
 }
 
 /** Adds a unique key to each concern. The same text may appear twice. */

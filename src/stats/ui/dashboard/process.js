@@ -19,9 +19,11 @@ export function showProcess(now, overview) {
   syncChildren(byId("process"), facts(overview), ({ title }) => title, factView);
 }
 
-function showIdentity({ version, node, host, witness, uptime_seconds: uptime }) {
+function showIdentity({ version, node, host, witness, uptime_seconds: uptime, virtual_ips: virtualIps = {} }) {
   const role = node === null ? "standalone" : `${witness ? "witness" : "node"} ${nodeTitle({ node, host })}`;
-  const words = [`version ${version}`, role, `up ${duration(uptime)}`];
+  const addresses = Object.entries(virtualIps)
+    .map(([ip, isHeld]) => `${isHeld ? "holds" : "does not hold"} the virtual IP ${ip}`);
+  const words = [`version ${version}`, role, ...addresses, `up ${duration(uptime)}`];
   setText(byId("identity"), words.join(" · "));
 }
 
