@@ -169,7 +169,6 @@ fn silence_counts_for_several_clients_but_not_for_one(mut site: Site) {
     assert_eq!(site.udp_client(1).ask(), "0");
     // Client 1 has been answered before.
     for (clients, new) in [(&[2, 3, 4][..], 5), (&[1], 6)] {
-        std::thread::sleep(Duration::from_millis(2)); // the sessions begin after the last answer
         ask_in_vain(&site, &servers[0], clients);
         assert!(site.command("status").contains(IS_SILENT));
         assert_eq!(site.udp_client(new).ask(), "1");

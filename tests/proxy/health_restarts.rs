@@ -339,7 +339,7 @@ fn failed_connects_without_a_failed_check_change_no_status() {
     let Fleet {
         backends, block, ..
     } = fleet;
-    let proxy = Proxy::start(&settings);
+    let proxy = Proxy::start(&settings.set("connect_timeout", 0.1));
     ward.wait_asked(0);
     eventually("the first check", || ward.count() == 1);
     drop(backends);

@@ -475,7 +475,11 @@ fn queued_clients_reach_the_new_target_of_their_group_after_a_reload() {
 #[test]
 fn a_failed_connect_releases_its_slot() {
     let mut fleet = Fleet::new(1);
-    let proxy = Proxy::start(&bounded(&fleet, 1).set("queue_timeout", 60));
+    let proxy = Proxy::start(
+        &bounded(&fleet, 1)
+            .set("queue_timeout", 60)
+            .set("connect_timeout", 0.1),
+    );
     fleet.backends[0].stop_listening();
     for client in 0..5 {
         client::expect_reset(fleet.block.client(client), fleet.listener(PORT));

@@ -119,7 +119,7 @@ fn many_silent_clients_do_not_delay_others() {
 fn a_refused_connect_resets_the_client_and_leaves_no_entry() {
     let block = AddressBlock::claim();
     let settings = Settings::new(&block).group(0, block.backend(0));
-    let proxy = Proxy::start(&settings);
+    let proxy = Proxy::start(&settings.set("connect_timeout", 1));
     client::expect_reset(block.client(0), block.listener(PORT));
     let session = proxy.log.wait_session("the refused one", |_| true);
     assert_eq!(session.end, "connect_failed");
@@ -206,7 +206,7 @@ fn a_client_that_leaves_during_the_connect_is_noticed() {
 fn repeated_failures_are_logged_at_a_limited_rate() {
     let block = AddressBlock::claim();
     let settings = Settings::new(&block).group(0, block.backend(0));
-    let proxy = Proxy::builder(&settings)
+    let proxy = Proxy::builder(&settings.set("connect_timeout", 0.1))
         .env("RUST_LOG", "info,tcpffee::session=off")
         .start();
     let before = proxy.log.mark();

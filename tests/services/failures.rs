@@ -58,7 +58,8 @@ fn without_a_check_a_backup_takes_new_clients_until_the_main_server_is_back() {
 #[test]
 fn a_refusal_is_reported_while_the_check_passes_and_starts_no_backup() {
     let mut scene = Scene::start(
-        "ports = 5280\nexpiration = 300\ngroups.spare = { portmap = '$b', backup = true }\n\
+        "ports = 5280\nexpiration = 300\nconnect_timeout = 0.3\n\
+         groups.spare = { portmap = '$b', backup = true }\n\
          groups.main = { portmap = '$a', healthchecks = [{ command = ['/bin/true'] }] }",
     );
     scene.stop_server("a");

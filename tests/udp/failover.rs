@@ -160,9 +160,10 @@ fn the_datagram_that_finds_a_collector_gone_after_a_pause_reaches_the_next_one()
 #[test]
 fn new_clients_avoid_a_server_that_owes_its_answers() {
     let scene = Scene::new(2);
-    scene.servers[0].freeze();
     let settings = scene.settings().set("udp_responses", 1);
     let proxy = Proxy::start(&settings.set("connect_timeout", 0.5));
+    assert_eq!(scene.client(0, PORT).ask(), "g0");
+    scene.servers[0].freeze();
     let waiting = scene.client(0, PORT);
     waiting.send(WHO);
     eventually("it is reported", || {

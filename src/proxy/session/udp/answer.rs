@@ -151,7 +151,7 @@ impl Session<Udp> {
             .failure_at(port)
             .is_some_and(|it| it.at >= began + patience);
         if began + patience <= cx.now
-            && upstream.target.state.udp.answered_at() < Some(began)
+            && upstream.target.state.udp.answered_at() <= Some(began)
             && !is_known
         {
             group.note_silence(port, self.miss(cx), began);

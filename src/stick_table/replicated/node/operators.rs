@@ -404,7 +404,7 @@ impl Operators {
 
     /// Proposes this node's answers to the open questions (`Op::Ask`) in the log. `sent` tracks the
     /// previous batch of answers. Call this at each tick.
-    pub fn answer_questions(&self, open: Vec<Due>, sent: &mut Sending) {
+    pub(super) fn answer_questions(&self, open: Vec<Due>, sent: &mut Sending) {
         let (questions, mut ops) = (&self.cx.replica.questions, Vec::new());
         for due in open {
             let Some(connections) = due.found.or_else(|| self.cx.runtime.answer(&due.question))
