@@ -157,7 +157,7 @@ fn half_way_through_a_slow_start_a_group_gets_half_its_share() {
 #[test]
 fn a_choice_looks_at_few_groups() {
     let (file, looks) = (File::new("", &[""; 250]), Cell::new(0));
-    let (pool, lineup) = lineup_for(&file.0.groups, client("10.8.0.1", None), at(1)).unwrap();
+    let (pool, lineup) = lineup_for(&file.0.groups, client("10.8.0.1", None)).unwrap();
     for _ in 0..1_000 {
         let chosen = pool.least(&file.0.groups, &lineup, Measure::Sticks, |_| {
             looks.set(looks.get() + 1);
@@ -182,8 +182,8 @@ fn a_busy_network_does_not_use_up_the_turns_of_another() {
         ]
         .concat(),
     );
-    let (pool, lineup) = lineup_for(&file.0.groups, client("10.9.0.1", None), at(1)).unwrap();
-    let (busy, busy_lineup) = lineup_for(&file.0.groups, client("10.8.0.1", None), at(1)).unwrap();
+    let (pool, lineup) = lineup_for(&file.0.groups, client("10.9.0.1", None)).unwrap();
+    let (busy, busy_lineup) = lineup_for(&file.0.groups, client("10.8.0.1", None)).unwrap();
     let turn = |_| {
         for _ in 0..20 {
             busy.least(&file.0.groups, &busy_lineup, Measure::Turns, |_| true);
