@@ -33,6 +33,8 @@ const OWN_HANG_UP_LASTS: Duration = Duration::from_secs(600);
 pub(crate) enum Doubt {
     /// Another single port of the group fails, and the client's stick would apply to that port too.
     OtherPort,
+    /// This host has just had no local port left towards the target.
+    NoLocalPort,
     /// The target accepts connections and closes them without a byte.
     HangsUp,
     /// A connect to the target has just failed, or its UDP clients get no answers. Only this reason
@@ -90,6 +92,8 @@ pub(super) struct LastFailure {
     /// When a connect last failed. Unlike `at_ms`, this time is kept after a successful connect.
     failed: LastTime,
     recovered: LastTime,
+    /// When this host last had no local port left towards the target.
+    lacked_port: LastTime,
     /// When a health check of the target last passed.
     check_passed: LastTime,
     /// Until when a check's answer from a UDP target outweighs silence towards clients, in [`Millis`].
@@ -97,6 +101,15 @@ pub(super) struct LastFailure {
 }
 
 impl TargetState {
+    /// Makes new clients prefer other groups for a moment, because no local port is left.
+    pub(crate) fn note_no_local_port(&self, now: Millis) {
+        self.failure.lacked_port.note(now);
+    }
+
+    fn answers_check(&self, now: Millis) -> bool {
+        now.0 < self.failure.answers_check_until_ms.load(Ordering::Relaxed)
+    }
+
     /// Records the result of a health check of exactly this target. `answer_lasts` is set if the
     /// check expects a UDP answer, and is the time until its next result at the latest.
     pub(crate) fn note_check(&self, has_passed: bool, answer_lasts: Option<Duration>, now: Millis) {
@@ -113,7 +126,6 @@ impl TargetState {
             .store(until.0, Ordering::Relaxed);
         if has_passed && failure.get().is_some_and(|it| it.error == Errno::TIMEDOUT) {
             failure.clear(now);
-            self.misses.clear();
         }
     }
 }
@@ -182,11 +194,13 @@ impl Group {
     /// Returns the targets whose last connect has failed. If the service also lists individual
     /// ports, the ports in port ranges are left out, because they are often closed.
     pub(crate) fn failed_targets(&self) -> impl Iterator<Item = (Port, &Target, Failure)> {
+        let service = &self.settings.service;
+        let has_single = !service.single_ports.is_empty() || !service.single_udp_ports.is_empty();
         let failed = self
             .targets
             .all_used()
             .filter_map(|(port, it)| Some((port, it, it.state.failure.get()?)));
-        failed.filter(move |(port, ..)| !self.is_data_port(*port))
+        failed.filter(move |(port, ..)| !(has_single && self.is_in_range(*port)))
     }
 
     /// Returns whether a client's connect to this server port has failed within the last `within`,
@@ -242,17 +256,18 @@ impl Group {
     /// target, it is treated like a connect that has timed out.
     pub(crate) fn note_silence(&self, port: Port, miss: Miss, began: Millis) {
         if let Some(Target { state, .. }) = self.targets.get(port)
-            && state.failure.answers_check_until_ms.load(Ordering::Relaxed) <= miss.at.0
+            && !state.answers_check(miss.at)
             && state.misses.add(miss)
         {
             self.note_failure(port, Errno::TIMEDOUT, began, miss.at);
         }
     }
 
-    /// Records a hang-up, and returns whether it counts against the target. It never does on a data
-    /// port, where an empty FTP download looks the same.
+    /// Records a hang-up, and returns whether it counts against the target. It never does in a
+    /// range beside single TCP ports, where an empty FTP download looks the same.
     pub(crate) fn note_hang_up(&self, port: Port, miss: Miss) -> bool {
-        let target = self.targets.get(port).filter(|_| !self.is_data_port(port));
+        let is_data_port = !self.settings.service.single_ports.is_empty() && self.is_in_range(port);
+        let target = self.targets.get(port).filter(|_| !is_data_port);
         let counts = target.is_some_and(|it| it.state.misses.add(miss));
         if counts {
             self.note_failed_port(port, miss.at);
@@ -297,6 +312,10 @@ impl Group {
         if !port.is_udp() && (is_due == Some(false) || own.is_some_and(|at| now < at + own_lasts)) {
             return Some(Doubt::HangsUp);
         }
+        let lacked_port = state.and_then(|it| it.failure.lacked_port.get());
+        if lacked_port.is_some_and(|at| now < at + PAUSE_AFTER_REFUSAL) {
+            return Some(Doubt::NoLocalPort);
+        }
         // Let a try of this port go ahead. Otherwise two failed ports would keep each other untried.
         let is_try = failure.is_some() || is_due.is_some();
         (is_sticky && !is_try && self.other_failing_port(port, now).is_some())
@@ -305,19 +324,20 @@ impl Group {
 
     /// Returns a single port besides `port` that has failed clients recently. A failed connect is
     /// outdated if a check of that port has passed since, or if the server has come back on `port`.
+    /// Misses are ignored while a UDP check of `port` gets answers.
     pub(crate) fn other_failing_port(&self, port: Port, now: Millis) -> Option<Port> {
         if !is_recent(self.counters.single_port_failed.get(), now) {
             return None;
         }
-        let recovered = self
-            .targets
-            .used(port)
-            .and_then(|it| it.state.failure.recovered.get());
+        let own = self.targets.used(port).map(|it| &it.state);
+        let recovered = own.and_then(|it| it.failure.recovered.get());
         let fails = |Target { state, .. }: &Target| {
+            let missed = state.misses.counted_at();
             let failed = state.failure.get().map(|it| it.at);
             let failed =
                 failed.filter(|_| failed >= recovered.max(state.failure.check_passed.get()));
-            is_recent(failed.max(state.misses.counted_at()), now)
+            let is_excused = missed.is_some() && own.is_some_and(|it| it.answers_check(now));
+            is_recent(failed.max(missed), now) && !is_excused
         };
         let singles = |protocol| {
             let numbers = self.settings.service.single_ports_of(protocol).iter();
@@ -335,14 +355,6 @@ impl Group {
             self.note_success(target, now);
             target.state.misses.clear();
         }
-    }
-
-    /// Returns whether `port` is in a range of a service that also has single ports, as the passive
-    /// ports of FTP are.
-    fn is_data_port(&self, port: Port) -> bool {
-        let service = &self.settings.service;
-        let has_single = !service.single_ports.is_empty() || !service.single_udp_ports.is_empty();
-        has_single && self.is_in_range(port)
     }
 
     fn is_in_range(&self, port: Port) -> bool {

@@ -103,6 +103,15 @@ impl Misses {
         }
     }
 
+    /// Records that a client has sent something and closed first, without an answer. That is a success
+    /// for syslog, but looks the same at a server that hangs up. So it outweighs no recent hang-up.
+    pub fn note_short_upload(&self, now: Millis) {
+        let is_old = |miss: &Miss| miss.at + PAUSE_AFTER_SILENCE <= now;
+        if self.with_series(|it| it.misses.last().is_some_and(is_old)) == Some(true) {
+            self.clear();
+        }
+    }
+
     /// Ends the series of misses, because the target works. Its clients count as never answered from
     /// now on, so that one client whose secret has become wrong does not blame the target again.
     pub fn clear(&self) {

@@ -103,8 +103,13 @@ impl Statuses {
             || generation.groups.of_service(service.id),
             self.shared.clock.now(),
         );
-        let is_outage = !service.client_key(self.shared.key_type).is_everybody()
-            && groups().all(|it| it.status() != Status::Up);
+        // A group that `clients` reserves is no help to all other clients.
+        let are_all_reserved = groups().all(|it| it.settings.is_reserved());
+        let helps = |it: &Group| {
+            it.status() == Status::Up && (are_all_reserved || !it.settings.is_reserved())
+        };
+        let is_outage =
+            !service.client_key(self.shared.key_type).is_everybody() && !groups().any(helps);
         let mut outages = self.outages.locked();
         if is_outage {
             outages.insert(service.id);

@@ -439,7 +439,7 @@ impl World {
                 ..
             } if probe.is_silent => host.node.abandoned(answer.stick, now),
             Connection::Open { answer, visit, .. } => {
-                if !(self.odds.hangs_up && answer.created && host.node.hung_up(answer.stick, now)) {
+                if !(self.odds.hangs_up && host.node.hung_up(answer.stick, now)) {
                     host.node.closed(answer.stick, now);
                 }
                 // If the node is cut off, record that moment as the end, because the cluster has

@@ -360,12 +360,16 @@ impl Balancer {
         if let Some(allowance) = allowances.get_mut(&chosen.id) {
             *allowance = allowance.saturating_sub(WHOLE_KEY);
         }
-        // A group has caught up if it leaves its whole credit unused, because others have less load.
+        // A group has caught up if it loses to an ordinary group although it has credit. If it loses
+        // to another group that is catching up, its credit must be full.
+        let enough = if chosen.is_catching_up() {
+            2 * WHOLE_KEY
+        } else {
+            WHOLE_KEY
+        };
         starting
             .filter(|it| {
-                allowances.get(&it.id) == Some(&(2 * WHOLE_KEY))
-                    && has_full_weight(it)
-                    && choice.accepts(it)
+                allowances.get(&it.id) >= Some(&enough) && has_full_weight(it) && choice.accepts(it)
             })
             .for_each(|it| it.counters.note_caught_up());
         allowances.retain(|&id, _| groups.get(id).is_some_and(Group::is_catching_up));

@@ -4,9 +4,9 @@ use std::collections::HashSet;
 
 use super::KeyRef;
 use super::balance::with_room;
-use super::candidates::{Fit, candidates_for, fit, strict_fit, trusted, up_for};
+use super::candidates::{Fit, candidates_for, doubt, fit, strict_fit, trusted, up_for};
 use crate::config::ClientKey;
-use crate::groups::{Group, Groups, Status};
+use crate::groups::{Doubt, Group, Groups, Status};
 use crate::net::address::Port;
 use crate::util::clock::Millis;
 
@@ -68,9 +68,15 @@ pub(crate) fn exclusions<'g>(
             format!("has just failed a connect: {}", failure.error)
         }
         _ if Some(group.backup_rank()) > rank => "is a backup".to_owned(),
-        _ => match group.other_failing_port(port, now) {
-            Some(other) => format!("fails the clients of port {other}"),
-            None => "has closed connections without a byte".to_owned(),
+        _ => match (
+            doubt(group, port, key, now),
+            group.other_failing_port(port, now),
+        ) {
+            (Some(Doubt::NoLocalPort), _) => {
+                "is passed over, since no local port is left for it".to_owned()
+            }
+            (Some(Doubt::OtherPort), Some(other)) => format!("fails the clients of port {other}"),
+            _ => "has closed connections without a byte".to_owned(),
         },
     };
     let mut out = Vec::from_iter(

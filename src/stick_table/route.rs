@@ -237,9 +237,9 @@ pub(crate) trait StickTable: Send + Sync {
         self.closed(entry, now);
     }
 
-    /// Reports that the server has hung up on the established connection for which the stick was made.
-    /// Removes the stick, unless another connection uses it. Returns `true` if this connection no
-    /// longer counts for the stick, and so must report nothing further.
+    /// Reports that the server has hung up on an established connection. A new stick is removed once
+    /// that has happened to all its connections. Returns `true` if this connection no longer counts for
+    /// the stick, and so must report nothing further.
     fn hung_up(&self, _entry: EntryRef, _now: Millis) -> bool {
         false
     }

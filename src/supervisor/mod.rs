@@ -158,6 +158,7 @@ impl Supervisor {
                 recv(address_poll) -> _ => {}
             }
         };
+        crate::stick_table::history::flush();
         match ending {
             Ending::Stop(reply) => self.stop(reply, orders),
             Ending::Upgrade(upgrade, reply) => self.retire(upgrade, reply, orders),

@@ -164,9 +164,16 @@ fn describe_change(group: &Group, before: Status, has_changed: bool) -> String {
         "" => String::new(),
         reason => format!(": {reason}"),
     };
+    // Use the word that `tcpffee status` shows for a group that only its checks keep out.
+    let is_failing = group.state().is_out_by_checks() && !group.settings.has_left();
+    let word = if is_failing {
+        "Failing".to_owned()
+    } else {
+        now.to_string()
+    };
     match has_changed {
-        false => format!("nothing has changed: {title} is {now}{reason}"),
-        true if before == now => format!("{title} stays {now}{reason}"),
+        false => format!("nothing has changed: {title} is {word}{reason}"),
+        true if before == now => format!("{title} stays {word}{reason}"),
         true => format!("{title}: {before} -> {now}"),
     }
 }

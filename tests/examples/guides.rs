@@ -221,8 +221,8 @@ fn metrics_are_read_as_printed() {
 #[ignore = "needs root"]
 fn a_session_is_logged_as_printed() {
     let examples = examples("docs/LOG.md");
-    let [line] = examples.as_slice() else {
-        panic!("the page shows one line: {examples:?}");
+    let [.., line] = examples.as_slice() else {
+        panic!("the page shows no line");
     };
     let machine = Machine::new();
     machine.background(&["sh", "-c", "exec tcpffee demo 2>/run/log"]);

@@ -12,6 +12,8 @@ in_both_layouts! {
     hang_ups_of_three_clients_count_and_release_their_sticks,
     one_hang_up_counts_for_an_answered_client_who_keeps_its_group,
     hang_ups_start_no_backup_and_override_no_reservation,
+    a_stick_is_released_only_if_all_its_connections_are_hung_up_on,
+    a_queue_is_better_than_a_server_that_hangs_up,
     uploads_and_empty_downloads_are_no_evidence,
     a_failing_single_port_ranks_its_group_behind_its_equals,
     silence_counts_for_several_clients_but_not_for_one,
@@ -97,6 +99,44 @@ fn hang_ups_start_no_backup_and_override_no_reservation(mut site: Site) {
         assert_eq!([PORT, SECOND].map(|it| site.ask(client, it)), ["-", "-"]);
     }
     site.wait_sticks(0);
+}
+
+fn a_stick_is_released_only_if_all_its_connections_are_hung_up_on(mut site: Site) {
+    let hanging_up = site.server(0, &[PORT], |conn| drop(client::read_line(&conn.stream)));
+    let _working = site.server(0, &[SECOND], greet);
+    site.start("ports = [5290, 5291]\nservers = ['$0']");
+    let streams = [0, 0, 1].map(|it| site.connect(it, PORT));
+    eventually("all are connected", || hanging_up.accepted() == 3);
+    let served = site.connect(1, SECOND);
+    served.shutdown(Shutdown::Write).unwrap();
+    assert_eq!(client::read_to_end(&served).unwrap(), b"0\n");
+    for mut stream in streams {
+        stream.write_all(b"\n").unwrap();
+        assert_eq!(greeting(&stream), "-");
+    }
+    site.wait_closed();
+    site.wait_sticks(1);
+    assert_eq!(
+        site.page("stick_table")["entries"][0]["key"],
+        served.local_addr().unwrap().ip().to_string()
+    );
+}
+
+fn a_queue_is_better_than_a_server_that_hangs_up(mut site: Site) {
+    let _servers = [
+        site.server(0, &[PORT], drop),
+        site.server(1, &[PORT], greet),
+    ];
+    site.start(&format!(
+        "ports = 5290\n{TWO}\ngroups.1.max_connections = 1"
+    ));
+    site.import(9..10, 1, 200);
+    let first = site.connect(9, PORT);
+    assert_eq!(greeting(&first) + &site.ask_all(0..3), "1---");
+    let waiting = site.connect(3, PORT);
+    std::thread::sleep(Duration::from_millis(400)); // the queue looks for room every 100 ms
+    drop(first);
+    assert_eq!(greeting(&waiting), "1");
 }
 
 fn uploads_and_empty_downloads_are_no_evidence(mut site: Site) {

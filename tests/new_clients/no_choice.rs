@@ -1,7 +1,7 @@
 //! Nobody is refused whom a server could take.
 
 use crate::layouts::*;
-use crate::support::{Backend, eventually, netns};
+use crate::support::{eventually, netns};
 
 in_both_layouts! {
     after_an_outage_one_pass_brings_back_each_group_without_an_order,
@@ -14,10 +14,14 @@ in_both_layouts! {
 const CHECK: &str = "healthchecks = [{ interval = 0.2, timeout = 0.2, fall = 2, rise = 1000 }]";
 const GROUPS: &str = "ports = 5290\ngroups.0.portmap = '$0'\ngroups.1.portmap = '$1'";
 
-/// Waits until the checks of all nodes have reached the server several times.
-fn wait_checked(site: &Site, server: &Backend) {
-    let enough = server.accepted() + 4 * site.peers.len().max(1);
-    eventually("the server is checked", || server.accepted() >= enough);
+/// Starts the server of a group, which must stay out although its check passes several times.
+fn expect_to_stay_out(site: &Site, group: usize) {
+    let _server = site.server(group as u32, &[PORT], greet);
+    eventually("the check passes", || {
+        let target = &site.page("healthchecks")[group]["targets"][0];
+        target["last_result"] == "passed" && target["streak"].as_u64() >= Some(4)
+    });
+    assert_eq!(site.page("groups")[group]["status"], "Draining");
 }
 
 fn after_an_outage_one_pass_brings_back_each_group_without_an_order(mut site: Site) {
@@ -34,12 +38,7 @@ fn after_an_outage_one_pass_brings_back_each_group_without_an_order(mut site: Si
 
     drop(later);
     site.wait_statuses(&["Up", "Draining"]);
-    wait_checked(&site, &site.server(1, &[PORT], greet));
-    assert_eq!(
-        site.page("groups")[1]["status"],
-        "Draining",
-        "another group is Up"
-    );
+    expect_to_stay_out(&site, 1);
 }
 
 fn everybody_waits_for_rise_after_an_outage(mut site: Site) {
@@ -47,8 +46,7 @@ fn everybody_waits_for_rise_after_an_outage(mut site: Site) {
     site.start(&format!("{GROUPS}\nkey = 'everybody'\n{CHECK}"));
     drop(server);
     site.wait_statuses(&["Draining", "Draining"]);
-    wait_checked(&site, &site.server(0, &[PORT], greet));
-    assert_eq!(site.page("groups")[0]["status"], "Draining");
+    expect_to_stay_out(&site, 0);
 }
 
 fn a_new_client_waits_for_the_only_server(mut site: Site) {
@@ -98,8 +96,12 @@ fn without_a_local_port_new_clients_get_another_server_but_no_backup(mut site: S
         let stream = site.connect(client, PORT);
         (greeting(&stream), stream)
     };
-    let (names, _open): (String, Vec<_>) = [0, 0, 0, 0, 1, 2, 3].map(open).into_iter().unzip();
-    assert_eq!(names, "0000111");
+    let (names, _open): (String, Vec<_>) = [0; 4].map(open).into_iter().unzip();
+    assert_eq!(names, "0000");
+    // Another client makes the full server the lighter one.
+    site.import(9..10, 1, 200);
+    let at_once = [1, 1, 2].map(|it| site.connect(it, PORT));
+    assert_eq!(at_once.each_ref().map(greeting), ["1"; 3]);
     assert_eq!(site.ask(0, PORT), "-", "a known client keeps its group");
     let (name, _last) = open(4);
     assert_eq!(name + &site.ask(5, PORT), "1-");

@@ -18,7 +18,9 @@ const TWO: &str = "ports = 5290\ngroups.0.portmap = '$0'\ngroups.1.portmap = '$1
 
 fn history_lines(site: &Site) -> Vec<String> {
     let lines = site.cluster.node(1).process().log.lines().into_iter();
-    lines.filter(|it| it.contains("tcpffee::clients")).collect()
+    lines
+        .filter(|it| it.contains("tcpffee::clients: "))
+        .collect()
 }
 
 fn wait_line(site: &Site, text: &str) {
@@ -79,7 +81,7 @@ fn each_move_has_both_groups_and_its_cause(mut site: Site) {
 
 fn a_filter_adds_first_assignments_and_expiries(mut site: Site) {
     let _server = site.server(0, &[PORT], greet);
-    site.start("[services.short]\nports = 5290\nexpiration = 2\ngroups.a.portmap = '$0'");
+    site.start("[services.short]\nports = 5290\nexpiration = 3\ngroups.a.portmap = '$0'");
     site.command("log info,tcpffee::session=off,tcpffee::clients=debug");
     let (client, open) = (network::client(0), site.connect(0, PORT));
     assert_eq!(greeting(&open) + &site.ask(0, PORT), "00");
@@ -106,11 +108,17 @@ fn a_mass_move_gets_one_summary(mut site: Site) {
         "50 clients moved from group 0 to group 1: moved by an operator",
     );
     assert_eq!(history_lines(&site).len(), 1);
+    site.import(100..101, 0, 200);
+    site.import(100..101, 1, 200);
     site.command("disable 1");
     let _all = Vec::from_iter((0..100).map(|it| site.connect(it, PORT)));
     wait_line(
         &site,
         "clients moved from group 1 to group 0: the group was Disabled",
+    );
+    wait_line(
+        &site,
+        &format!("{} moves from group 0 to group 1", network::client(100)),
     );
 }
 

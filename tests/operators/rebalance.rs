@@ -13,6 +13,8 @@ in_both_layouts! {
     active_clients_move_only_with_close_and_within_limits,
     drained_groups_are_emptied_and_failing_ones_are_left_alone,
     reservations_backups_ports_and_services_are_respected,
+    a_dead_server_without_a_check_gets_no_clients,
+    a_run_follows_an_order_that_comes_meanwhile,
     a_large_table_is_rebalanced_while_clients_are_served,
 }
 
@@ -124,6 +126,35 @@ fn reservations_backups_ports_and_services_are_respected(mut site: Site) {
             "4: 0 -> 0",
         ],
     );
+}
+
+fn a_dead_server_without_a_check_gets_no_clients(mut site: Site) {
+    let _servers = [0, 1].map(|it| site.server(it, &[PORT], greet));
+    site.start(THREE);
+    site.import(0..6, 0, 200);
+    site.expect(
+        "sticks rebalance",
+        &[
+            "1: 0 -> 3",
+            "2: 0 -> 0 clients (its server accepts no connection)",
+        ],
+    );
+}
+
+fn a_run_follows_an_order_that_comes_meanwhile(mut site: Site) {
+    let servers = [0, 1, 2].map(|it| site.server(it, &[PORT], greet));
+    site.start(&format!("{THREE}\ngroups.0.weight = 256"));
+    site.import(0..200, 0, 250);
+    let _open = Vec::from_iter((0..200).map(|it| site.connect(it, PORT)));
+    eventually("all are connected", || servers[0].open() == 200);
+    site.expect("drain 0", &[]);
+    std::thread::scope(|scope| {
+        scope.spawn(|| site.expect("sticks rebalance --close", &[]));
+        eventually("the moves begin", || servers[0].open() < 200);
+        // The node's host runs one job at a time, so this command runs outside of it.
+        site.cluster.node(1).process().subcommand(&["enable", "0"]);
+    });
+    assert!(servers[0].open() > 0);
 }
 
 fn a_large_table_is_rebalanced_while_clients_are_served(mut site: Site) {

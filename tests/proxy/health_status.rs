@@ -197,7 +197,8 @@ fn the_status_changes_after_exactly_rise_or_fall_results() {
             &[(4, "Up -> Draining"), (10, "Draining -> Up")],
         ),
     ] {
-        let fleet = Fleet::on_ports(1, &[PORT]);
+        // `rise` applies only while another group is Up.
+        let fleet = Fleet::on_ports(2, &[PORT]);
         let ward = HealthServer::start(fleet.block.backend(0));
         ward.play(script);
         let keys = format!("{keys}\ninterval = 0.3\ntimeout = 0.3");

@@ -125,7 +125,7 @@ fn a_unix_target_follows_its_server_and_stays_out_after_a_restart() {
 
     let _server = Server::start(&path);
     let line = wait_change(&proxy, 0, 0, "Disabled -> Up");
-    assert!(line.contains("has passed 2 times in a row"), "{line}");
+    assert!(line.contains("has passed, and no group"), "{line}");
 }
 
 #[test]

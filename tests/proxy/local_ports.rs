@@ -21,7 +21,7 @@ fn connect_to_itself(source: IpAddr, change: impl FnOnce(Settings) -> Settings) 
     let block = AddressBlock::claim();
     let settings = Settings::new(&block).ports(&[PORT]);
     let settings = settings.group_ports(0, &[(PORT, format!("{source}:40000"))]);
-    let proxy = Proxy::start(&change(settings));
+    let proxy = Proxy::start(&change(settings).set("connect_timeout", 0.19));
     for number in 0..40 {
         let from = SocketAddr::new(source, 10_000 + number);
         let stream = client::connect_from(from, block.listener(PORT), |_| Ok(()));
@@ -55,7 +55,7 @@ fn a_socket_that_connects_to_itself_is_a_refused_connect() {
 
 #[test]
 #[ignore = "needs root"]
-fn exhausted_local_ports_move_no_client_and_fail_no_target() {
+fn exhausted_local_ports_move_no_known_client_and_fail_no_target() {
     netns::in_new_namespace(|| {
         netns::sysctl("net.ipv4.ip_local_port_range", "40000 40999");
         let fleet = Fleet::new(2);
@@ -72,9 +72,10 @@ fn exhausted_local_ports_move_no_client_and_fail_no_target() {
             .wait_session("one in vain", |s| s.end == "no_port");
         assert_eq!(failed.group, Some(0));
 
-        // Clients of group 0 do not move, not even new ones.
+        // Known clients of group 0 do not move, but new ones do.
         assert_eq!(fleet.served_by(3, PORT), "g1");
-        for client in [2, 4] {
+        assert_eq!(fleet.served_by(4, PORT), "g1");
+        for client in [0, 2] {
             let from = fleet.block.client(client);
             client::expect_reset(from, fleet.listener(PORT));
             let prefix = format!("{from}:");

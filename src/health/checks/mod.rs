@@ -28,7 +28,7 @@ use std::time::Duration;
 
 use log::Level;
 
-use crate::config::{FallAction, GroupId, HealthCheck, Protocol, Step, TargetAddr};
+use crate::config::{FallAction, GroupId, HealthCheck, KindOfCheck, Protocol, Step, TargetAddr};
 use crate::groups::{FailedChecks, FirstCheck, SharedStatus, Status, StickId, TargetState};
 use crate::util::clock::Millis;
 
@@ -491,9 +491,18 @@ impl CheckedTarget {
     /// check that expects no answer proves nothing.
     fn share_result(&self, passed: bool, check: &HealthCheck, group: &SharedStatus, now: Millis) {
         let is_udp = self.probe.protocol == Protocol::Udp;
-        if (!is_udp || check.steps.iter().any(|it| matches!(it, Step::Expect(_))))
+        let expects = check.steps.iter().any(|it| matches!(it, Step::Expect(_)));
+        let needs_answer = match check.kind() {
+            KindOfCheck::Tcp | KindOfCheck::Udp => expects,
+            KindOfCheck::Http(_) => true,
+            KindOfCheck::Command(_) => false,
+        };
+        if (!is_udp || expects)
             && let Some(target) = group.target_at(self.probe.protocol, &self.target)
         {
+            if passed && needs_answer {
+                target.misses.clear();
+            }
             target.note_check(
                 passed,
                 is_udp.then(|| check.interval * 2 + check.timeout),

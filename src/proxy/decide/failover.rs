@@ -257,7 +257,10 @@ impl Retry {
         // Leave the last retry at least as much time before the deadline as the shortest pause.
         let (least, most) = RETRY_PAUSE;
         let left = self.until.since(now).saturating_sub(least);
-        if matches!(end, End::NotTransparent | End::NoPort) || left < least {
+        // Look for a local port only once more, because the kernel's search is slow. That is enough
+        // for a new client whose simultaneous connections have kept each other from moving.
+        let lacks_port = end == End::NoPort && now > self.since;
+        if end == End::NotTransparent || lacks_port || left < least {
             return None;
         }
         let spread_ms = spread_by.map_or(0, |by| mix(now.0 ^ u64::from(by)) % RETRY_SPREAD_MS);

@@ -1,7 +1,7 @@
 //! Matches sessions against an operator's filter, and describes them for listings.
 
+use super::failure::MIN_WAIT;
 use super::{Session, Transport};
-use crate::proxy::End;
 use crate::proxy::open_sessions::{OpenSession, Selection};
 use crate::proxy::worker::Context;
 use crate::stick_table::route::StickTable;
@@ -61,7 +61,8 @@ impl<T: Transport> Session<T> {
                 .since(T::last_activity(self).unwrap_or(self.accepted)),
             bytes: self.transport.bytes(),
             is_given_up: self.transport.has_finished()
-                && self.failure_cause(cx, End::ClientFinished).is_some(),
+                && self.transport.bytes().1 == 0
+                && cx.now >= self.accepted + MIN_WAIT,
         }
     }
 }

@@ -153,10 +153,17 @@ impl<T: Transport> Session<T> {
                 }
                 Self::log_no_port(cx, self.client_address.ip(), upstream, endpoint, source);
                 // TCP has separate local ports for each server, but UDP does not.
-                if !T::IS_UDP && self.change_group(cx, End::NoPort)? {
-                    return Ok(());
+                if T::IS_UDP {
+                    return Err(End::NoPort);
                 }
-                Err(End::NoPort)
+                let has_common_source =
+                    upstream.client.is_none() && upstream.service.sources.fewest_of_a_family() == 1;
+                if has_common_source {
+                    upstream.target.state.note_no_local_port(cx.now);
+                }
+                self.change_group(cx, End::NoPort)?
+                    .then_some(())
+                    .ok_or(End::NoPort)
             }
             Blame::ClientAddress => {
                 let address = attempt.address();

@@ -11,7 +11,7 @@ use crate::stick_table::{KeyParts, key_hash};
 
 /// The minimum time that a client must have waited before its leaving is recorded as a failure.
 /// Most clients that leave sooner are only testing the port.
-const MIN_WAIT: Duration = Duration::from_millis(250);
+pub(super) const MIN_WAIT: Duration = Duration::from_millis(250);
 
 impl<T: Transport> Session<T> {
     /// Describes why the session failed, or returns `None` if `end` is an ordinary end.

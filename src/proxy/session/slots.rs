@@ -10,9 +10,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::{Session, State, Step, Transport};
-use crate::groups::{GroupCounters, SlotResult, StickId, Waiter};
+use crate::groups::{Doubt, Group, GroupCounters, SlotResult, StickId, Waiter};
 use crate::proxy::End;
 use crate::proxy::worker::Context;
+use crate::stick_table::key_hash;
 use crate::stick_table::route::StickTable;
 use crate::util::clock::Millis;
 
@@ -188,7 +189,12 @@ impl<T: Transport> Session<T> {
         let generation = self.generation_in_force(cx);
         let passed_over = [&self.tried[..], &[assignment.group]].concat();
         let others = self.candidates(&generation.groups, &passed_over, cx.now);
-        if !others.iter().any(|group| group.counters.slots.has_room()) {
+        // Waiting is better than a server that has just failed clients.
+        let doubt = |group: &Group| group.doubt(self.listened(), || key_hash(self.key()), cx.now);
+        if !others
+            .iter()
+            .any(|it| it.counters.slots.has_room() && doubt(it) <= Some(Doubt::OtherPort))
+        {
             return Ok(false);
         }
         self.release_slot(cx);

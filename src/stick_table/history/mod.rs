@@ -17,6 +17,8 @@ use super::{Key, KeyRef};
 use crate::groups::{Group, GroupCounters, Groups, Status, StickId};
 use crate::util::locks::Lock;
 
+pub(crate) use moves::flush;
+
 const LOG_TARGET: &str = "tcpffee::clients";
 
 const LISTS: usize = 512;
@@ -139,6 +141,14 @@ impl History {
         let (key_hash, list) = self.list(key, cause.is_move());
         let mut list = list.locked();
         let own = || (0..list.len()).filter(|&at| list[at].key_hash == key_hash);
+        // A claim only tells the log of a move that this node may have recorded while it served alone.
+        if cause == Cause::Claimed
+            && own()
+                .next_back()
+                .is_some_and(|at| list[at].group.id == group.id)
+        {
+            return;
+        }
         // Replace a repetition, so that a client that expires every night keeps its earlier groups.
         let repeated = own()
             .next_back()

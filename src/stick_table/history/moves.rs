@@ -19,11 +19,10 @@ const MAX_PERIODS: u32 = 30;
 /// The maximum number of groups that a summary names on each side.
 const MAX_GROUPS: usize = 5;
 
-static RECENT: Mutex<Recent> = Mutex::new(Recent {
-    period: None,
-    summary: None,
-});
+/// The recent moves of each cause. Causes are kept apart, so that a mass move hides no unrelated move.
+static RECENT: Mutex<BTreeMap<Cause, Recent>> = Mutex::new(BTreeMap::new());
 
+#[derive(Default)]
 struct Recent {
     /// The start of the current period, and the number of moves in it.
     period: Option<(Instant, u32)>,
@@ -36,54 +35,47 @@ struct Summary {
     clients: u64,
     from: BTreeSet<String>,
     to: BTreeSet<String>,
-    /// The first explanation of each cause.
-    causes: BTreeMap<Cause, String>,
+    /// The explanation for each group in `from`, without repetitions.
+    reasons: BTreeSet<String>,
+    /// The lines of the first moves. They are logged instead of the summary if there are no others.
+    lines: Vec<String>,
 }
 
 pub(super) fn log_move(key: KeyRef<'_>, departure: &Departure, to: &GroupNote) {
-    let level = if add_to_summary(departure, to) {
-        Level::Debug
-    } else {
-        Level::Info
-    };
-    let (from, to) = (&departure.group.title, &to.title);
-    log::log!(target: LOG_TARGET, level, "{key} moves from {from} to {to}: {}", departure.why());
-}
-
-/// Counts a move, and returns whether it is part of a mass move. A move by an import always is.
-fn add_to_summary(departure: &Departure, to: &GroupNote) -> bool {
-    let mut recent = RECENT.locked();
+    let (cause, from, to) = (departure.cause, &departure.group.title, &to.title);
+    let line = || format!("{key} moves from {from} to {to}: {}", departure.why());
+    let mut all = RECENT.locked();
+    let recent = all.entry(cause).or_default();
     if recent.summary.is_none() {
         recent
             .period
             .take_if(|(start, _)| start.elapsed() >= PERIOD);
         let (_, moves) = recent.period.get_or_insert_with(|| (Instant::now(), 0));
         *moves += 1;
-        let is_mass = *moves > MAX_LINES || departure.cause == Cause::Imported;
-        if !is_mass || threads::spawn("moves", log_summary).is_err() {
-            return false;
+        let may_be_mass = *moves > MAX_LINES || cause == Cause::Imported;
+        if !may_be_mass || threads::spawn("moves", move || await_end(cause)).is_err() {
+            return log::info!(target: LOG_TARGET, "{}", line());
         }
     }
     let summary = recent.summary.get_or_insert_default();
     summary.clients += 1;
-    for (titles, title) in [
-        (&mut summary.from, &departure.group.title),
-        (&mut summary.to, &to.title),
-    ] {
-        if !titles.contains(title) {
-            titles.insert(title.clone());
-        }
+    if !summary.from.contains(from) {
+        summary.from.insert(from.clone());
+        summary.reasons.insert(departure.why());
     }
-    summary
-        .causes
-        .entry(departure.cause)
-        .or_insert_with(|| departure.why());
-    true
+    if !summary.to.contains(to) {
+        summary.to.insert(to.clone());
+    }
+    if log::log_enabled!(target: LOG_TARGET, Level::Debug) {
+        log::debug!(target: LOG_TARGET, "{}", line());
+    } else if cause == Cause::Imported && summary.clients <= MAX_LINES.into() {
+        summary.lines.push(line());
+    }
 }
 
-/// Waits until the mass move has ended, and logs its summary.
-fn log_summary() {
-    let clients = || RECENT.locked().summary.as_ref().map(|it| it.clients);
+/// Waits until the mass move with this cause has ended, and logs it.
+fn await_end(cause: Cause) {
+    let clients = || Some(RECENT.locked().get(&cause)?.summary.as_ref()?.clients);
     for _ in 0..MAX_PERIODS {
         let before = clients();
         std::thread::sleep(PERIOD);
@@ -91,18 +83,30 @@ fn log_summary() {
             break;
         }
     }
-    let Summary {
-        clients,
-        from,
-        to,
-        causes,
-    } = RECENT.locked().summary.take().unwrap_or_default();
-    log::info!(
-        target: LOG_TARGET,
-        "{} moved from {} to {}: {}",
-        counted(clients, "client"),
-        listed(from, MAX_GROUPS),
-        listed(to, MAX_GROUPS),
-        Vec::from_iter(causes.into_values()).join("; ")
-    );
+    RECENT
+        .locked()
+        .remove(&cause)
+        .into_iter()
+        .for_each(log_summary);
+}
+
+/// Logs the mass moves that are still in progress. Call this before the process ends.
+pub(crate) fn flush() {
+    std::mem::take(&mut *RECENT.locked())
+        .into_values()
+        .for_each(log_summary);
+}
+
+fn log_summary(recent: Recent) {
+    let summary = recent.summary.unwrap_or_default();
+    if summary.lines.len() as u64 == summary.clients {
+        return summary
+            .lines
+            .iter()
+            .for_each(|it| log::info!(target: LOG_TARGET, "{it}"));
+    }
+    let [from, to, reasons] =
+        [summary.from, summary.to, summary.reasons].map(|it| listed(it, MAX_GROUPS));
+    let clients = counted(summary.clients, "client");
+    log::info!(target: LOG_TARGET, "{clients} moved from {from} to {to}: {reasons}");
 }

@@ -68,8 +68,8 @@ pub(crate) enum Op {
         /// The version that the stick must still have.
         version: Index,
     },
-    /// Reports that the server has hung up on a stick's first connection, which was its only one on
-    /// this node. The stick is removed once no other node has reported a connection.
+    /// Reports that the server has hung up on all of a new stick's connections through this
+    /// node. The stick is removed once no other node has reported a connection.
     HungUp {
         key: Key,
         /// The version that the stick must still have.

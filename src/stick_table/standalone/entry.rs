@@ -54,10 +54,32 @@ pub(in crate::stick_table) struct Entry {
     /// Whether the stick, with its current group and eviction rank, is already in the save files or
     /// queued for the journal.
     pub stored: bool,
-    /// Whether this slot's number is in the journal queue. The flag survives reuse of the slot,
-    /// because the journal writes whichever stick the slot holds by then.
-    pub queued: bool,
+    pub flags: Flags,
     pub visits: Visits,
+}
+
+/// Two flags of an [`Entry`], in one byte.
+#[derive(Clone, Copy, Debug, Default)]
+pub(in crate::stick_table) struct Flags(u8);
+
+impl Flags {
+    /// The slot's number is in the journal queue. The flag survives reuse of the slot, because the
+    /// journal writes whichever stick the slot holds by then.
+    pub const QUEUED: u8 = 1;
+    /// The balancer has chosen the stick's group, and no connection has ended there except by a hang-up.
+    pub const UNPROVEN: u8 = 2;
+
+    pub fn has(self, flag: u8) -> bool {
+        self.0 & flag != 0
+    }
+
+    pub fn set(&mut self, flag: u8, is_set: bool) {
+        self.0 = if is_set {
+            self.0 | flag
+        } else {
+            self.0 & !flag
+        };
+    }
 }
 
 const _: () = assert!(size_of::<Entry>() == 64);
@@ -89,7 +111,7 @@ impl StoredEntry for Entry {
             next,
             state: EntryState::Free,
             stored: false,
-            queued: false,
+            flags: Flags::default(),
             visits: Visits::Once,
         }
     }

@@ -11,7 +11,7 @@ use crate::stick_table::store::{SHARDS, SLOTS_PER_LOCK};
 use crate::util::locks::Lock;
 
 use super::Table;
-use super::entry::{Entry, EntryState};
+use super::entry::{Entry, EntryState, Flags};
 
 /// Wakes the thread that writes the journal. Many queued sticks cause only one wake-up.
 #[derive(Debug, Default)]
@@ -72,7 +72,7 @@ impl Table {
                 return false;
             };
             let entry = &mut shard.store[slot];
-            entry.queued = false;
+            entry.flags.set(Flags::QUEUED, false);
             if entry.state != EntryState::Active {
                 entry.stored = false; // the stick is queued again if it becomes active
             } else if take(entry).is_break() {

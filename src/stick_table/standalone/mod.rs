@@ -51,7 +51,7 @@ use super::{
 use crate::stick_table::history::Cause;
 use crate::stick_table::route::{Assignment, Route, StickTable};
 use crate::util::locks::Lock;
-use entry::EntryState;
+use entry::{EntryState, Flags};
 pub(super) use fallback::Use;
 pub use handover::TableCopy;
 use journal_queue::JournalSignal;
@@ -456,6 +456,7 @@ impl StickTable for Table {
             }
         }
         let slot = shard.insert(ip_hash, key, group.stick_id, visits, now);
+        shard.store[slot].flags.set(Flags::UNPROVEN, true);
         shard.counts.assignments += 1;
         group.counters.sticks.fetch_add(1, Ordering::Relaxed);
         Route::Group(assignment(&shard, slot, group, true))
@@ -601,15 +602,23 @@ impl StickTable for Table {
         }
     }
 
-    fn hung_up(&self, entry: EntryRef, _: Millis) -> bool {
+    fn hung_up(&self, entry: EntryRef, now: Millis) -> bool {
         let Some(mut shard) = self.shard_of(entry) else {
             return false;
         };
-        let is_only_user =
-            |&slot: &u32| (shard.store[slot].open, shard.store[slot].connecting) == (1, 0);
-        let slot = shard.current(entry).filter(is_only_user);
-        slot.inspect(|&slot| shard.store[slot].note_left(Cause::HungUp));
-        slot.map(|slot| self.discard(&mut shard, slot)).is_some()
+        let is_unproven = |&slot: &u32| shard.store[slot].flags.has(Flags::UNPROVEN);
+        let Some(slot) = shard.current(entry).filter(is_unproven) else {
+            return false;
+        };
+        let (now, stick) = (shard.advance(now), &shard.store[slot]);
+        if stick.open + stick.connecting == 1 {
+            stick.note_left(Cause::HungUp);
+            self.discard(&mut shard, slot);
+        } else {
+            shard.close(slot, now);
+            shard.store[slot].flags.set(Flags::UNPROVEN, true);
+        }
+        true
     }
 
     fn closed(&self, entry: EntryRef, now: Millis) {

@@ -14,7 +14,7 @@ use crate::stick_table::store::{KeyHasher, NO_SLOT, SHARDS, SLOTS_PER_LOCK, Stor
 use crate::stick_table::{ClientIp, EntryRef, Expirations, Key, KeyRef, Settings, Silence, Visits};
 use crate::util::clock::{Millis, in_ms};
 
-use super::entry::{Entry, EntryState, SliceKey};
+use super::entry::{Entry, EntryState, Flags, SliceKey};
 use super::lists::RoutedLists;
 use super::services::{Services, Summaries};
 
@@ -121,7 +121,7 @@ impl Shard {
         now: Millis,
     ) -> u32 {
         let free = self.store.get(self.store.next_slot());
-        let queued = free.is_some_and(|free| free.queued);
+        let flags = free.map(|free| free.flags).unwrap_or_default();
         let entry = Entry {
             ip: key.ip,
             slice: key.slice.map(|bytes| {
@@ -136,7 +136,7 @@ impl Shard {
             group,
             connecting: 1,
             state: EntryState::Provisional,
-            queued,
+            flags,
             visits,
             ..Entry::free(NO_SLOT)
         };
@@ -167,6 +167,7 @@ impl Shard {
         entry.group = group;
         entry.version = version;
         entry.state = EntryState::Provisional;
+        entry.flags.set(Flags::UNPROVEN, true);
         entry.open = 0;
         entry.connecting = 1;
         entry.last_activity = now;
@@ -283,6 +284,7 @@ impl Shard {
     pub fn note_unanswered(&mut self, slot: u32, now: Millis) {
         self.prolong(slot, now);
         let entry = &mut self.store[slot];
+        entry.flags.set(Flags::UNPROVEN, false);
         if entry.is_provisional() {
             entry.visits = entry.visits.delivered(true);
             entry.activate();
@@ -316,6 +318,7 @@ impl Shard {
             return;
         }
         entry.open -= 1;
+        entry.flags.set(Flags::UNPROVEN, false);
         if entry.open == 0 {
             entry.last_activity = now;
         }
@@ -357,7 +360,8 @@ impl Shard {
         }
         entry.stored = true;
         self.counts.changes += 1;
-        if !std::mem::replace(&mut entry.queued, true) {
+        if !entry.flags.has(Flags::QUEUED) {
+            entry.flags.set(Flags::QUEUED, true);
             self.journal_queue.push_back(slot);
         }
     }
@@ -371,7 +375,9 @@ impl Shard {
         }
         let entry = self.store.remove(slot);
         self.services.uncount(entry.ip.service(), entry.visits);
-        self.store[slot].queued = entry.queued;
+        self.store[slot]
+            .flags
+            .set(Flags::QUEUED, entry.flags.has(Flags::QUEUED));
         if self.has_journal {
             self.removed.push(entry.key().to_key());
         }

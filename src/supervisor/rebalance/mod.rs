@@ -2,6 +2,7 @@
 //! connected ones as in `sticks move --close`.
 
 mod plan; // chooses the clients that move, and their new groups
+mod receivers; // decides which groups may get clients
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::time::{Duration, Instant};
@@ -12,15 +13,18 @@ use super::Supervisor;
 use crate::config::{ServiceId, ServiceSettings};
 use crate::control::Reply;
 use crate::control::rebalance::{Rebalance, RebalanceProgress, RebalanceStep};
-use crate::groups::{Groups, StickId};
+use crate::groups::{Group, Groups, Status, StickId};
+use crate::net::address::Port;
+use crate::proxy::generation::Generation;
 use crate::stick_table::listing::EntryView;
 use crate::stick_table::question::Question;
 use crate::stick_table::replicated::node::{Answers, NotPlaced, Phase};
 use crate::stick_table::{Cursor, ImportedStick, Key, PageLimits};
-use crate::util::clock::in_ms;
+use crate::util::clock::{Millis, in_ms};
 use crate::util::event_log::EventKind;
 use crate::util::{counted, listed};
-use plan::{Client, Move, Plan, can_receive};
+use plan::{Client, Move, Plan};
+use receivers::Receivers;
 
 /// The maximum number of idle clients that one step moves.
 const MOVES_AT_ONCE: usize = 8_192;
@@ -44,6 +48,9 @@ pub(super) struct Run {
     services: BTreeSet<ServiceId>,
     plan: Plan,
     plans: u32,
+    /// The [`Run::circumstances`] for which `plan` was made.
+    planned_for: (u64, Vec<Status>),
+    receivers: Receivers,
     /// The number of moves of the current plan that have failed.
     failures: u64,
     /// The clients that turned out to be in use when they should move.
@@ -64,6 +71,35 @@ impl Run {
     fn left(&self) -> usize {
         let allowed = self.options.limit.map_or(u64::MAX, |it| it - self.moved);
         allowed.min(self.plan.moves.len() as u64) as usize
+    }
+
+    /// Returns the number of the configuration and the groups' statuses. A change needs a new plan.
+    fn circumstances(&self, generation: &Generation) -> (u64, Vec<Status>) {
+        let groups = generation
+            .groups
+            .iter()
+            .filter(|it| self.services.contains(&it.service));
+        (generation.number, groups.map(Group::status).collect())
+    }
+
+    /// Returns why a group may end up with less than its share by weight.
+    fn remark(&self, group: &Group, now: Millis) -> Option<String> {
+        let lacks_ports = Port::of_service(&group.settings.service).count() > group.targets.count();
+        let remarks = [
+            (group.is_backup(), "backup"),
+            (
+                !group.counters.slots.has_room(),
+                "max_connections is reached",
+            ),
+            (
+                group.slow_start_left(now).is_some(),
+                "slow_start has not ended",
+            ),
+            (group.settings.is_reserved(), "reserved by clients"),
+            (lacks_ports, "it lacks some ports"),
+        ];
+        let remark = || Some(remarks.iter().find(|it| it.0)?.1.to_owned());
+        self.receivers.obstacle(group, now).or_else(remark)
     }
 
     fn count(&mut self, done: &Move) {
@@ -94,7 +130,7 @@ impl Run {
         })
     }
 
-    fn report(&self, groups: &Groups) -> (String, Vec<String>) {
+    fn report(&self, groups: &Groups, now: Millis) -> (String, Vec<String>) {
         let verb = if self.options.dry_run {
             "would move"
         } else {
@@ -118,21 +154,28 @@ impl Run {
                 .iter()
                 .filter(|it| self.services.contains(&it.service)),
         );
-        shown.sort_by_key(|it| (&it.settings.service.name, it.settings.place_in_file()));
+        shown.sort_by_cached_key(|it| (!it.settings.is_numbered()).then(|| it.label()));
         let mut lines = Vec::from_iter(shown.into_iter().map(|group| {
             let (before, after) = self.loads.get(&group.stick_id).copied().unwrap_or_default();
-            format!("{}: {before} -> {after} clients", group.title())
+            let remark = self.remark(group, now).map(|it| format!(" ({it})"));
+            format!(
+                "{}: {before} -> {after} clients{}",
+                group.title(),
+                remark.unwrap_or_default()
+            )
         }));
-        let idle = self.options.idle.as_secs_f64();
+        let why_busy = match self.options.idle.as_secs_f64() {
+            0.0 => "connected; add --close".to_owned(),
+            idle => {
+                format!("connected, or idle for less than {idle} s; lower --idle, or add --close")
+            }
+        };
         let counts = [
             (
                 self.moved_connected,
                 "with open connections, which the move closes".to_owned(),
             ),
-            (
-                *busy,
-                format!("connected, or idle for less than {idle} s; lower --idle, or add --close"),
-            ),
+            (*busy, why_busy),
             (
                 *unplaced,
                 "without a group that is Up, suits them and has room".to_owned(),
@@ -192,7 +235,7 @@ impl Supervisor {
             self.rebalance = Some(run);
             return;
         }
-        let (text, mut lines) = run.report(&self.proxy.in_force().groups);
+        let (text, mut lines) = run.report(&self.proxy.in_force().groups, self.clock.now());
         if !run.options.dry_run {
             log::info!("sticks rebalance: {text}");
             self.event_log.note(
@@ -245,6 +288,8 @@ impl Supervisor {
                 .collect(),
             plan: Plan::default(),
             plans: 0,
+            planned_for: (0, Vec::new()),
+            receivers: Receivers::default(),
             failures: 0,
             in_use: HashSet::new(),
             loads: HashMap::new(),
@@ -305,7 +350,9 @@ impl Supervisor {
                     .map(|(&id, it)| (id, (it.len() as u64, it.len() as u64))),
             );
         }
-        run.plan = plan::plan(&generation.groups, clients, now);
+        run.receivers = Receivers::probe(&generation, &run.services, now);
+        run.planned_for = run.circumstances(&generation);
+        run.plan = plan::plan(&generation.groups, &run.receivers, clients, now);
         (run.plans, run.failures) = (run.plans + 1, 0);
         Ok(())
     }
@@ -313,6 +360,9 @@ impl Supervisor {
     /// Moves the next idle clients of the plan, or one connected client. Returns the pause before the
     /// next step.
     fn move_some(&self, run: &mut Run) -> Result<Duration, String> {
+        if run.planned_for != run.circumstances(&self.proxy.in_force()) {
+            self.make_plan(run)?;
+        }
         let next = run
             .plan
             .moves
@@ -374,7 +424,11 @@ impl Supervisor {
                     .stick(client.key.as_ref(), now)
                     .filter(|it| it.group == from)?;
                 let client = run.client(stick, groups).filter(|it| it.may_move)?;
-                let is_able = || groups.of_stick(to).is_some_and(|it| can_receive(it, now));
+                let is_able = || {
+                    groups
+                        .of_stick(to)
+                        .is_some_and(|it| run.receivers.obstacle(it, now).is_none())
+                };
                 receives
                     .entry(to)
                     .or_insert_with(is_able)

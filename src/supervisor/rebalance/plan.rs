@@ -8,6 +8,7 @@ use std::cmp::Reverse;
 use std::collections::{BinaryHeap, HashMap};
 use std::time::Duration;
 
+use super::receivers::Receivers;
 use crate::groups::{Group, Groups, PARTS, Status, StickId};
 use crate::stick_table::{Key, KeyRef, first_choice, pool_id};
 use crate::util::clock::Millis;
@@ -42,11 +43,6 @@ fn is_drained(group: &Group) -> bool {
     state.is_out_on_purpose || (state.status != Status::Up && !state.may_be_dead && !state.is_held)
 }
 
-/// Returns whether the group is Up, and no recent failure speaks against giving it clients.
-pub(super) fn can_receive(group: &Group, now: Millis) -> bool {
-    group.status() == Status::Up && group.passes_here() && !group.fails_clients(now)
-}
-
 /// Returns how heavily the client with this number (from 1) loads a group with a weight of `parts`.
 /// Counting half a client rounds the shares without favouring large or small groups (Sainte-Laguë).
 fn burden(client: u64, parts: u64) -> u128 {
@@ -69,6 +65,7 @@ struct Takers {
 
 struct Planner<'g> {
     groups: &'g Groups,
+    receivers: &'g Receivers,
     now: Millis,
     loads: HashMap<StickId, Load<'g>>,
     takers: Vec<Takers>,
@@ -78,12 +75,14 @@ struct Planner<'g> {
 
 pub(super) fn plan(
     groups: &Groups,
+    receivers: &Receivers,
     mut clients: HashMap<StickId, Vec<Client>>,
     now: Millis,
 ) -> Plan {
     let load = |group| load_of(group, &clients);
     let mut planner = Planner {
         groups,
+        receivers,
         now,
         loads: groups.iter().map(load).collect(),
         takers: Vec::new(),
@@ -98,11 +97,18 @@ pub(super) fn plan(
             staying.insert(group.stick_id, planner.move_misplaced(group, clients));
         }
     }
-    heaviest.extend(staying.keys().map(|&id| (planner.last_burden(id), id)));
-    while let Some((burden, from)) = heaviest.pop() {
+    // Of equally heavy groups, the one with the idlest client gives first.
+    let next_of =
+        |clients: &[(Client, usize)]| clients.last().map(|(it, _)| (it.may_move, it.idle));
+    heaviest.extend(
+        staying
+            .iter()
+            .map(|(&id, it)| (planner.last_burden(id), next_of(it), id)),
+    );
+    while let Some((burden, _, from)) = heaviest.pop() {
         if let Some((client, takers)) = staying.get_mut(&from).and_then(Vec::pop) {
             planner.move_below(burden, client, from, takers);
-            heaviest.push((planner.last_burden(from), from));
+            heaviest.push((planner.last_burden(from), next_of(&staying[&from]), from));
         }
     }
     let mut plan = planner.plan;
@@ -165,7 +171,9 @@ impl Planner<'_> {
         let mut all = Vec::from_iter(takers.iter().map(|it| it.stick_id));
         all.sort_unstable();
         *self.by_members.entry(all).or_insert_with_key(|all| {
-            let able = takers.iter().filter(|it| can_receive(it, self.now));
+            let able = takers
+                .iter()
+                .filter(|it| self.receivers.obstacle(it, self.now).is_none());
             let lightest = able.map(|it| Reverse((0, it.stick_id))).collect();
             self.takers.push(Takers {
                 all: all.clone(),

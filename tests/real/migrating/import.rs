@@ -211,7 +211,7 @@ fn keys_that_haproxy_has_cut_give_a_warning() {
             );
             let old = Haproxy::start(&with_sections(&sections), &PORTS[1..2]);
             server_of(0, &PORTS[1..2]);
-            let proxy = Proxy::builder_from_text(&SEVERAL_SERVICES.replace(id, key)).start();
+            let proxy = Proxy::builder_from_text(SEVERAL_SERVICES.replace(id, key)).start();
             let answer = import(&proxy, old.admin_socket().to_str().unwrap(), "");
             if let Some(bytes) = cut_after {
                 expect(&answer, 0, &[&format!("cut 1 key after {bytes} bytes")]);

@@ -28,8 +28,9 @@ static HANGS_UP: RateLimit = RateLimit::new();
 pub(super) enum Reception {
     /// The server has neither served the connection nor hung up yet.
     Unknown,
-    /// The server has hung up, unless it has closed only its sending side.
-    HungUp,
+    /// The server has hung up, unless it has closed only its sending side. `sent` has the low bits
+    /// of the number of bytes that it had been sent by then.
+    HungUp { sent: u16 },
     /// The connection has nothing more to report about its server.
     #[default]
     Settled,
@@ -62,10 +63,11 @@ impl Session<Tcp> {
             None => false,
         };
         let late = relay.connected + AT_ONCE;
-        let next = if relay.reception == Reception::HungUp {
+        let next = if let Reception::HungUp { sent: before } = relay.reception {
+            // A closed socket would answer further bytes with a reset.
             let unacknowledged = u64::from(server.unacknowledged_bytes());
             let keeps_receiving = sent > unacknowledged + RECEIVE_BUFFER
-                || (relay.last_activity >= late
+                || (sent as u16 != before
                     && unacknowledged == 0
                     && getpeername(&server.socket).is_ok());
             if server.is_reset || !keeps_receiving {
@@ -88,11 +90,12 @@ impl Session<Tcp> {
                 );
             }
             self.release_new_stick(cx);
-            Reception::HungUp
-        } else if cx.now >= late
-            || (sent > 0 && matches!(end, Some(End::ClientFinished | End::TargetFinished)))
-        {
-            misses.clear(); // the server works, although its protocol may have no answers
+            Reception::HungUp { sent: sent as u16 }
+        } else if cx.now >= late {
+            misses.clear();
+            Reception::Settled
+        } else if sent > 0 && matches!(end, Some(End::ClientFinished | End::TargetFinished)) {
+            misses.note_short_upload(cx.now);
             Reception::Settled
         } else {
             return;
@@ -102,12 +105,12 @@ impl Session<Tcp> {
         }
     }
 
-    /// Removes the stick that was made for this connection, so that the client's next connection can
+    /// Removes a new stick that has had nothing but hang-ups, so that the client's next connection can
     /// get another group. The stick of `key = "everybody"` stays: only checks may move all clients.
     fn release_new_stick(&mut self, cx: &Context) {
         if !self.key().ip.is_everybody()
             && !self.is_silent()
-            && let Some(assignment) = self.assignment.as_mut().filter(|it| it.created)
+            && let Some(assignment) = self.assignment.as_mut()
             && cx.shared.sticks.hung_up(assignment.stick, cx.now)
         {
             assignment.stick = EntryRef::NONE;

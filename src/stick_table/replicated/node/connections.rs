@@ -57,6 +57,7 @@ impl Connections {
         let local = shard.referenced_mut(entry)?;
         local.note_activity(self.cx.lease.latest_time(now));
         local.has_sender = true;
+        local.is_unproven = false;
         local.is_movable = false;
         let was_provisional = std::mem::take(&mut local.is_provisional);
         if was_provisional {
@@ -168,6 +169,7 @@ impl Connections {
         };
         debug_assert!(local.open > 0, "closed more often than established");
         local.open = local.open.saturating_sub(1);
+        local.is_unproven = false;
         local.note_activity(activity);
         if local.is_fallback() {
             return shard.remove_if_unused(entry.slot);
@@ -296,7 +298,7 @@ impl Connections {
         local.open += 1;
         local.active_at = local.active_at.max(at);
         local.note_activity(activity);
-        local.is_provisional = false;
+        local.is_unproven |= std::mem::take(&mut local.is_provisional);
         local.is_first_use_due |= is_first_use;
         shard.mark_due(entry.slot);
         if is_first_use {

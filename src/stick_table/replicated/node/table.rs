@@ -212,9 +212,9 @@ impl StickTable for Node {
 
     fn hung_up(&self, entry: EntryRef, at: Millis) -> bool {
         let own = self.fallback.with_own(entry, at, |table, it| {
-            let is_removed = table.hung_up(it.own, at);
-            it.open -= u32::from(is_removed && it.open > 0);
-            is_removed
+            let has_ended = table.hung_up(it.own, at);
+            it.open -= u32::from(has_ended && it.open > 0);
+            has_ended
         });
         own.unwrap_or_else(|| self.lookups.give_up_after_hang_up(entry).is_some())
     }

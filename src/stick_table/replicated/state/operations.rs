@@ -394,7 +394,9 @@ impl TableState {
             self.change_entry(key, version, false, |entry| {
                 if entry.state == EntryState::Active {
                     entry.nodes &= !sender.bit;
-                    if !entry.is_held() {
+                    // These ranks show that the server has just served the client through another node.
+                    let is_served = matches!(entry.visits, Visits::Once | Visits::Twice);
+                    if !entry.is_held() && !is_served {
                         entry.start_idle_check(EntryState::Dropping, now.index);
                     }
                 }

@@ -273,23 +273,25 @@ impl Lookups {
         shard.remove_if_unused(stick.slot);
     }
 
-    /// Proposes `Op::HungUp` to remove a stick, and stops counting its connection. Returns `None`, and
-    /// does nothing, if another connection of this node uses the stick.
+    /// Stops counting a connection of a new stick after a hang-up. If it was the last one, proposes
+    /// `Op::HungUp` to remove the stick. Returns `None`, and does nothing, if the stick is not new.
     pub fn give_up_after_hang_up(&self, stick: EntryRef) -> Option<()> {
         let mut shard = self.records.shard_of(stick)?;
         let (key, entry) = shard.referenced(stick)?;
         // The substitute for older members, `Op::GiveUp`, would not end this node's hold.
         let can_end_hold =
             entry.hold == Hold::No || Capability::HangUps.is_in(self.cx.replica.version());
-        if (entry.open, entry.connecting) != (1, 0)
-            || !can_end_hold
-            || self.has_pending_lookup(&shard, stick.slot)
-        {
+        if !entry.is_unproven || !can_end_hold {
             return None;
         }
-        let key = key.clone();
+        let (key, is_awaited) = (key.clone(), self.has_pending_lookup(&shard, stick.slot));
         let entry = shard.referenced_mut(stick)?;
-        (entry.open, entry.is_moving) = (0, true);
+        entry.open = entry.open.saturating_sub(1);
+        if entry.open + entry.connecting > 0 || is_awaited {
+            shard.mark_due(stick.slot);
+            return Some(());
+        }
+        entry.is_moving = true;
         (entry.sent, entry.is_first_use_due) = (entry.activity, false);
         self.proposer.push(QueuedOp {
             op: Op::HungUp {

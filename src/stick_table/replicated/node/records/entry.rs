@@ -71,6 +71,8 @@ pub(in super::super) struct LocalEntry {
     /// Whether the stick's first connection has been established, and the report about it has not
     /// been queued yet.
     pub is_first_use_due: bool,
+    /// Whether the stick is new, and no connection has ended here except by a hang-up.
+    pub is_unproven: bool,
     pub hold: Hold,
     /// The time, by this node's clock, at which a connection of the client was last established or
     /// reported activity.
@@ -141,6 +143,7 @@ impl LocalEntry {
     /// Moves a connection from the `open` count to the `connecting` count when its server stops
     /// acknowledging data, and back when the server responds again.
     pub fn count_silence(&mut self, silence: Silence) {
+        self.is_unproven = false;
         let (from, to) = match silence {
             Silence::Begins => (&mut self.open, &mut self.connecting),
             Silence::Lasts => return,

@@ -348,6 +348,7 @@ impl Shard {
             has_sender: false,
             visits: Visits::Connected,
             is_first_use_due: false,
+            is_unproven: false,
             hold: Hold::No,
             active_at: Millis(0),
         }))
