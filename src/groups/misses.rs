@@ -33,6 +33,8 @@ pub(crate) struct Misses {
     /// Whether the server closes its sending side at once and then keeps receiving. The end of its
     /// stream is then no hang-up.
     pub only_receives: AtomicBool,
+    /// Whether the target has ever answered a client of this process.
+    pub has_answered: AtomicBool,
 }
 
 #[derive(Debug, Default)]
@@ -98,7 +100,9 @@ impl Misses {
         if place.load(Ordering::Relaxed) != fingerprint {
             place.store(fingerprint, Ordering::Relaxed);
         }
-        if self.only_receives.load(Ordering::Relaxed) {
+        if self.only_receives.load(Ordering::Relaxed) || !self.has_answered.load(Ordering::Relaxed)
+        {
+            self.has_answered.store(true, Ordering::Relaxed);
             self.only_receives.store(false, Ordering::Relaxed);
         }
     }

@@ -37,6 +37,9 @@ fn hang_ups_of_three_clients_count_and_release_their_sticks(mut site: Site) {
         site.command("explain 192.0.2.1")
             .contains("one of the groups")
     });
+    site.import(9..10, 1, 200);
+    site.wait_sticks(1);
+    assert_eq!(site.ask(9, PORT), "1");
     let mut served = Vec::new();
     for client in 0..3 {
         assert!(!site.command("status").contains(HANGS_UP));
@@ -131,6 +134,7 @@ fn a_queue_is_better_than_a_server_that_hangs_up(mut site: Site) {
         "ports = 5290\n{TWO}\ngroups.1.max_connections = 1"
     ));
     site.import(9..10, 1, 200);
+    site.wait_sticks(1);
     let first = site.connect(9, PORT);
     assert_eq!(greeting(&first) + &site.ask_all(0..3), "1---");
     let waiting = site.connect(3, PORT);
@@ -147,22 +151,23 @@ fn uploads_and_empty_downloads_are_no_evidence(mut site: Site) {
         client::drain(&conn.stream);
     });
     site.start("ports = [5290, 5291, '5300-5309']\nservers = ['$0']");
+    // This port's server closes its sending side at once, and keeps receiving.
+    let mut upload = site.connect(9, SECOND);
+    assert_eq!(greeting(&upload), "-");
+    upload.write_all(&vec![0; 8 << 20]).unwrap();
+    drop(upload);
+    site.wait_closed();
     for client in 0..4 {
         site.connect(client, PORT)
             .write_all(b"a log line\n")
             .unwrap();
-        site.wait_sticks(client as usize + 1);
+        site.wait_sticks(client as usize + 2);
         assert_eq!(site.ask(client, 5300), "-");
-        // This port's server closes its sending side at once, and keeps receiving.
-        let mut upload = site.connect(client, SECOND);
-        assert_eq!(greeting(&upload), "-");
-        upload.write_all(&vec![0; 8 << 20]).unwrap();
-        drop(upload);
         site.wait_closed();
     }
     assert_eq!(site.ask(4, SECOND), "-");
     site.wait_closed();
-    site.wait_sticks(5);
+    site.wait_sticks(6);
     assert!(!site.command("status").contains("hangs up"));
 }
 

@@ -100,6 +100,7 @@ fn without_a_local_port_new_clients_get_another_server_but_no_backup(mut site: S
     assert_eq!(names, "0000");
     // Another client makes the full server the lighter one.
     site.import(9..10, 1, 200);
+    site.wait_sticks(2);
     let at_once = [1, 1, 2].map(|it| site.connect(it, PORT));
     assert_eq!(at_once.each_ref().map(greeting), ["1"; 3]);
     assert_eq!(site.ask(0, PORT), "-", "a known client keeps its group");

@@ -71,6 +71,9 @@ impl Session<Tcp> {
                     && unacknowledged == 0
                     && getpeername(&server.socket).is_ok());
             if server.is_reset || !keeps_receiving {
+                if end.is_some() {
+                    self.release_new_stick(cx);
+                }
                 return;
             }
             misses.only_receives.store(true, Ordering::Relaxed);
@@ -89,7 +92,10 @@ impl Session<Tcp> {
                     upstream.target.configured
                 );
             }
-            self.release_new_stick(cx);
+            // If the servers of this port may only receive, keep the stick until the connection ends.
+            if end.is_some() || self.does_any_server_answer() {
+                self.release_new_stick(cx);
+            }
             Reception::HungUp { sent: sent as u16 }
         } else if cx.now >= late {
             misses.clear();
@@ -103,6 +109,12 @@ impl Session<Tcp> {
         if let State::Own(Stage::Relaying(relay)) = &mut self.state {
             relay.reception = next;
         }
+    }
+
+    fn does_any_server_answer(&self) -> bool {
+        let groups = self.view.groups.of_service(self.config().id);
+        let mut targets = groups.filter_map(|it| it.targets.used(self.listened()));
+        targets.any(|it| it.state.misses.has_answered.load(Ordering::Relaxed))
     }
 
     /// Removes a new stick that has had nothing but hang-ups, so that the client's next connection can
