@@ -90,6 +90,9 @@ fn without_a_local_port_new_clients_get_another_server_but_no_backup(mut site: S
     site.start(&format!(
         "{GROUPS}\ngroups.0.weight = 100\ngroups.2 = {{ portmap = '$2', backup = true }}"
     ));
+    // Another client makes server 0 the lighter one, also when it has run out of ports.
+    site.import(9..10, 1, 200);
+    site.wait_sticks(1);
     let narrow = || netns::sysctl("net.ipv4.ip_local_port_range", "20000 20003");
     site.cluster.node(1).host().run(narrow);
     let open = |client| {
@@ -98,9 +101,6 @@ fn without_a_local_port_new_clients_get_another_server_but_no_backup(mut site: S
     };
     let (names, _open): (String, Vec<_>) = [0; 4].map(open).into_iter().unzip();
     assert_eq!(names, "0000");
-    // Another client makes the full server the lighter one.
-    site.import(9..10, 1, 200);
-    site.wait_sticks(2);
     let at_once = [1, 1, 2].map(|it| site.connect(it, PORT));
     assert_eq!(at_once.each_ref().map(greeting), ["1"; 3]);
     assert_eq!(site.ask(0, PORT), "-", "a known client keeps its group");

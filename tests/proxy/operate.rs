@@ -266,7 +266,7 @@ fn enable_does_not_override_a_failing_health_check() {
     wait_change(&proxy, 0, 1, "Up -> Disabled");
     let text = done(&proxy, &["enable", "birch"]);
     assert!(
-        text.starts_with("nothing has changed: group 1 (birch) is Disabled: health check"),
+        text.starts_with("nothing has changed: group 1 (birch) is Failing: health check"),
         "{text}"
     );
     assert!(
