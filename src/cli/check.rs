@@ -336,6 +336,9 @@ fn group_line(group: &GroupSettings, number: Option<GroupId>) -> String {
     }
     if let Some(version) = group.send_proxy {
         let _ = write!(line, ", PROXY header {version}");
+        if let Some(ports) = &group.service.send_proxy_ports {
+            let _ = write!(line, " only for {}", show_ports(ports.iter().copied()));
+        }
         if group.udp_header == Some(config::UdpHeader::Every) {
             line.push_str(" in every datagram");
         }

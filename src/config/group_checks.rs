@@ -89,8 +89,7 @@ pub(super) fn check_group(
         ));
     }
     if let Some(entry) = table.get("send_proxy")
-        && group.send_proxy == Some(ProxyHeader::V1)
-        && !group.udp_targets.is_empty()
+        && group.header_for_udp() == Some(ProxyHeader::V1)
     {
         entry.reject_for(
             "\"v2\" or \"off\": the group has UDP targets, and version 1 is only for TCP",
@@ -123,7 +122,7 @@ pub(super) fn check_group(
 /// Warns if `send_proxy_udp` has no effect. Also warns if it is unset although UDP targets get a
 /// PROXY protocol header, because servers differ in which datagrams must have the header.
 fn udp_header(table: &Table<'_>, group: &GroupSettings) {
-    let has_header = group.send_proxy == Some(ProxyHeader::V2) && !group.udp_targets.is_empty();
+    let has_header = group.header_for_udp() == Some(ProxyHeader::V2);
     let mut udp_checks = group
         .healthchecks
         .iter()

@@ -215,6 +215,22 @@ settings! {
 }
 
 impl GroupSettings {
+    /// Returns the PROXY protocol header for the clients of the listening port `port`.
+    pub fn header_at(&self, port: u16) -> Option<ProxyHeader> {
+        let ports = self.service.send_proxy_ports.as_ref();
+        self.send_proxy
+            .filter(|_| ports.is_none_or(|it| it.binary_search(&port).is_ok()))
+    }
+
+    /// Returns the PROXY protocol header that at least one of the group's UDP targets gets.
+    pub fn header_for_udp(&self) -> Option<ProxyHeader> {
+        let ranges = self.udp_targets.ranges().iter();
+        self.send_proxy?;
+        ranges
+            .flat_map(|it| it.first..=it.last)
+            .find_map(|port| self.header_at(port))
+    }
+
     /// Returns the group's target for each listening port of `protocol`.
     pub fn targets_of(&self, protocol: Protocol) -> &PortTargets {
         match protocol {

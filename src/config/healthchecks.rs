@@ -70,7 +70,7 @@ settings! {
             Live;
         /// Version of the PROXY protocol header that the check sends first.
         send_proxy: CheckHeader =
-            Choice(SEND_PROXY), Unset("that of the group; off if `port` is set"), r#""v1""#,
+            Choice(SEND_PROXY), Unset("that of the group; off if `port` is set, but see `send_proxy_ports`"), r#""v1""#,
             Live;
         /// Whether the TCP or the UDP targets are checked.
         ///

@@ -25,6 +25,24 @@ pub(super) fn check_service(
     limits(table, process, config, groups);
     expiration(table, process, config);
     first_message(table, config, key);
+    unlistened_ports(
+        table,
+        config,
+        "first_message_ports",
+        config.first_message_ports.as_deref(),
+    );
+    unlistened_ports(
+        table,
+        config,
+        "send_proxy_ports",
+        config.send_proxy_ports.as_deref(),
+    );
+    if let Some(entry) = table.get("send_proxy_ports")
+        && groups.iter().all(|it| it.send_proxy.is_none())
+        && !table.report.has_errors()
+    {
+        entry.warn("without effect: no group has send_proxy");
+    }
     srv_name(table, config);
     tftp(table, config, groups);
     unused_settings(table, config);
@@ -328,8 +346,7 @@ fn unused_settings(top: &Table<'_>, config: &ServiceSettings) {
 }
 
 /// Warns if `first_message_timeout` or `first_message_ports` is set although the client's key does
-/// not come from the first message. Also warns about ports in `first_message_ports` that are not
-/// listening ports.
+/// not come from the first message.
 fn first_message(top: &Table<'_>, config: &ServiceSettings, key: &ClientKey) {
     if key.message.is_none() {
         let why = match config.key {
@@ -344,12 +361,21 @@ fn first_message(top: &Table<'_>, config: &ServiceSettings, key: &ClientKey) {
             }
         }
     }
+}
+
+/// Warns about those `ports` of the setting `name` that are not listening ports.
+fn unlistened_ports(
+    top: &Table<'_>,
+    config: &ServiceSettings,
+    name: &'static str,
+    ports: Option<&[u16]>,
+) {
     let is_listened = |port: &u16| {
         config.ports.binary_search(port).is_ok() || config.udp_ports.binary_search(port).is_ok()
     };
-    let ports = config.first_message_ports.iter().flatten().copied();
+    let ports = ports.into_iter().flatten().copied();
     let not_listened = show_ports(ports.filter(|port| !is_listened(port)));
-    if let Some(entry) = top.get("first_message_ports")
+    if let Some(entry) = top.get(name)
         && !not_listened.is_empty()
         && !top.report.has_errors()
     {

@@ -116,6 +116,13 @@ settings! {
         first_message_ports: Option<Vec<u16>> =
             other("array", r#"a list of listened ports and ranges such as "6000-6099", each port once"#),
             Unset("all ports"), "[5280]", NewConnections, scope Own;
+        /// Ports whose connections get the header of `send_proxy`. FTP servers expect it on the
+        /// control connection only.
+        ///
+        /// A health check sends the header if it connects to the target of one of these ports.
+        send_proxy_ports: Option<Vec<u16>> =
+            other("array", r#"a list of listened ports and ranges such as "6000-6099", each port once"#),
+            Unset("all ports"), "[5280]", NewConnections, scope Own;
         /// Time limit for connecting to a target. Time spent waiting for a full group (see
         /// `queue_timeout`) is not counted.
         ///

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use crate::config::{
-    GroupId, GroupSettings, HealthCheck, PortRange, ProcessSettings, Protocol, ProxyHeader,
-    ServiceSettings, TargetAddr, UdpHeader,
+    CheckHeader, GroupId, GroupSettings, HealthCheck, PortRange, ProcessSettings, Protocol,
+    ProxyHeader, ServiceSettings, TargetAddr, UdpHeader,
 };
 use crate::groups::own_listeners::OwnListeners;
 use crate::groups::{SharedStatus, StickId};
@@ -63,8 +63,6 @@ pub(super) struct PlannedGroup {
 pub(super) struct PlannedCheck {
     pub id: CheckId,
     pub definition: Arc<HealthCheck>,
-    /// The PROXY protocol header that each connection of the check starts with.
-    pub send_proxy: Option<ProxyHeader>,
     /// Whether a UDP check puts the PROXY protocol header before every datagram, not only the
     /// first.
     pub repeats_header: bool,
@@ -75,6 +73,8 @@ pub(super) struct PlannedCheck {
 /// One address that a health check runs against.
 #[derive(Debug)]
 pub(super) struct PlannedTarget {
+    /// The PROXY protocol header that each connection of the check starts with.
+    pub send_proxy: Option<ProxyHeader>,
     /// The address to check. If the check has its own `port`, this address has that port.
     pub target: TargetAddr,
     /// The portmap targets that this checked address stands for. A client's failed connect to any
@@ -152,7 +152,6 @@ fn planned(group: &GroupSettings) -> PlannedGroup {
         checks.push(PlannedCheck {
             id,
             definition: Arc::new(definition.clone()),
-            send_proxy: definition.header(group.send_proxy),
             repeats_header: group.udp_header == Some(UdpHeader::Every),
             targets: checked_targets(
                 group,
@@ -168,6 +167,22 @@ fn planned(group: &GroupSettings) -> PlannedGroup {
         status: Arc::new(SharedStatus::up()),
         checks,
     }
+}
+
+/// Returns the PROXY protocol header that `check` sends to `target`.
+fn header_towards(
+    group: &GroupSettings,
+    check: &HealthCheck,
+    target: &TargetAddr,
+) -> Option<ProxyHeader> {
+    let (Some(ports), CheckHeader::AsConnections) =
+        (&group.service.send_proxy_ports, check.send_proxy)
+    else {
+        return check.header(group.send_proxy);
+    };
+    let leads_there =
+        |&port: &u16| group.targets_of(check.protocol).get(port).as_ref() == Some(target);
+    group.send_proxy.filter(|_| ports.iter().any(leads_there))
 }
 
 /// Returns the ports of the group's server that a check connects to.
@@ -200,6 +215,7 @@ fn checked_targets(
         let position = *positions.entry(target.clone()).or_insert(targets.len());
         if position == targets.len() {
             targets.push(PlannedTarget {
+                send_proxy: header_towards(group, check, &target),
                 target,
                 serves: Vec::new(),
             });

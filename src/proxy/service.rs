@@ -40,7 +40,7 @@ impl Service {
         let scope = || {
             if process
                 .groups_and_model(config.id)
-                .any(|it| it.send_proxy.is_some())
+                .any(|it| it.header_for_udp().is_some())
             {
                 SenderScope::Port
             } else {

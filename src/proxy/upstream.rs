@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use crate::config::Protocol;
+use crate::config::{Protocol, ProxyHeader};
 use crate::groups::own_listeners::OwnListeners;
 use crate::groups::{AddressClaim, Group, StickId, Target};
 use crate::net::address::{Endpoint, Port};
@@ -22,6 +22,8 @@ pub struct Upstream<'g> {
     pub service: &'g Service,
     pub group: &'g Group,
     pub target: &'g Target,
+    /// The listening port.
+    port: u16,
     pub is_udp: bool,
     /// The client's address if the group is `transparent`, so that the target must see this
     /// address. Otherwise `None`.
@@ -43,9 +45,15 @@ impl<'g> Upstream<'g> {
             service: generation.service(group.service)?,
             group,
             target: group.targets.get(port)?,
+            port: port.number(),
             is_udp: port.is_udp(),
             client: group.transparent.then_some(client),
         })
+    }
+
+    /// Returns the PROXY protocol header that the target gets.
+    pub fn header(&self) -> Option<ProxyHeader> {
+        self.group.settings.header_at(self.port)
     }
 
     /// Returns whether this client can use the target address. In a `transparent` group, the client

@@ -28,6 +28,7 @@ const NEW_CONNECTIONS: &[&str] = &[
     "strict_clients",
     "first_message_timeout",
     "first_message_ports",
+    "send_proxy_ports",
     "groups.N.send_proxy",
     "accept_proxy_from",
     "accept_proxy_optional_",

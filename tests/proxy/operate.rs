@@ -275,7 +275,7 @@ fn enable_does_not_override_a_failing_health_check() {
     );
     let text = done(&proxy, &["drain", "birch"]);
     assert!(
-        text.starts_with("group 1 (birch) stays Failing: health check"),
+        text.starts_with("group 1 (birch) stays Disabled: health check"),
         "{text}"
     );
     assert!(

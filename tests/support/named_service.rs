@@ -26,6 +26,7 @@ pub const MOVED_KEYS: &[&str] = &[
     "failback",
     "strict_clients",
     "first_message_ports",
+    "send_proxy_ports",
     "servers",
     "discover",
     "groups",

@@ -98,9 +98,9 @@ impl Checks {
         planned: &PlannedTarget,
         previous: &Previous<'_>,
     ) -> CheckedTarget {
-        let PlannedTarget { target, serves } = planned;
+        let PlannedTarget { target, serves, .. } = planned;
         let new_probe = || {
-            let mut probe = Probe::new(&check.definition, target, check.send_proxy);
+            let mut probe = Probe::new(&check.definition, target, planned.send_proxy);
             probe.repeats_header = check.repeats_header;
             Arc::new(probe)
         };
@@ -110,7 +110,7 @@ impl Checks {
                 // Reuse the prepared check (`Probe`) only if all its settings are unchanged. An
                 // equal check id is not enough: the id covers neither the group's PROXY protocol
                 // header nor the content of a CA file.
-                let is_same = known.probe.send_proxy == check.send_proxy
+                let is_same = known.probe.send_proxy == planned.send_proxy
                     && known.probe.repeats_header == check.repeats_header
                     && old.definition == check.definition;
                 let probe = match is_same {

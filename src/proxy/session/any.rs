@@ -72,7 +72,7 @@ impl AnySession {
     /// session.
     pub fn own_ip(&self) -> Option<IpAddr> {
         match self {
-            AnySession::Tcp(connection) => connection.transport.local_ip(),
+            AnySession::Tcp(connection) => Some(connection.transport.local_address()?.ip()),
             AnySession::Udp(_) => None,
         }
     }

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use rustix::io::Errno;
 use rustix::net::getpeername;
 
-use crate::config::UnixPath;
+use crate::config::{UnixPath, canonical};
 use crate::groups::{Connecting, Group, Status};
 use crate::logging::RateLimit;
 use crate::net::address::Endpoint;
@@ -143,7 +143,7 @@ impl<T: Transport> Session<T> {
         mut address: SocketAddr,
     ) -> Step {
         let started = Instant::now();
-        let has_data = upstream.group.send_proxy.is_some() || self.transport.has_data();
+        let has_data = upstream.header().is_some() || self.transport.has_data();
         let socket = loop {
             if self.forwards_to(address) {
                 return self.connected(cx, upstream, started);
@@ -154,6 +154,10 @@ impl<T: Transport> Session<T> {
             let data_follows = has_data || self.probed_for().is_some();
             let opened = match upstream.client_source(address) {
                 Ok(None) => self.open(cx, address, data_follows, upstream),
+                Ok(Some(client)) if self.collides_with_client(address) => {
+                    self.transport
+                        .open(cx, address, Some(client.with_any_port()), data_follows)
+                }
                 Ok(client) => self.transport.open(cx, address, client, data_follows),
                 Err(fault) => Err(fault),
             };
@@ -179,6 +183,21 @@ impl<T: Transport> Session<T> {
                 self.await_connect(cx, started)
             }
         }
+    }
+
+    /// Returns whether a connection from the client's address and port to `target` would have the same
+    /// addresses as the client's own connection, or would lead to itself.
+    fn collides_with_client(&self, target: SocketAddr) -> bool {
+        let original = self.proxied.as_ref().map(|it| it.destination);
+        let taken = [
+            self.transport.local_address(),
+            original,
+            Some(self.client_address),
+        ];
+        taken
+            .into_iter()
+            .flatten()
+            .any(|it| canonical(it) == canonical(target))
     }
 
     /// Makes the session wait until a connect in progress succeeds, fails or times out.

@@ -29,7 +29,7 @@ mod udp;
 
 use std::cell::{Cell, OnceCell};
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -89,8 +89,8 @@ pub trait Transport: Sized {
     fn is_reset(&self) -> bool;
     /// Returns the number of bytes sent to the target, and the number sent to the client.
     fn bytes(&self) -> (u64, u64);
-    /// Returns the address of this host that the client has connected to.
-    fn local_ip(&self) -> Option<IpAddr>;
+    /// Returns the address and port of this host that the client has connected to.
+    fn local_address(&self) -> Option<SocketAddr>;
 
     /// Registers the client's socket with the event loop, if that is still needed.
     fn watch_client(&mut self, cx: &Context, id: SessionId) -> io::Result<()>;

@@ -26,7 +26,7 @@ impl<T: Transport> Session<T> {
         let movable = &cx.generation.config.movable_addresses;
         movable.first()?;
         let at = self.movable_at.get_or_init(|| {
-            let reached = self.transport.local_ip()?;
+            let reached = self.transport.local_address()?.ip();
             u8::try_from(movable.iter().position(|&ip| ip == reached)?).ok()
         });
         movable.get(usize::from((*at)?)).copied()

@@ -8,10 +8,10 @@ use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType, sockop
 
 use crate::config::UnixPath;
 use crate::net::address::family;
-use crate::net::bind_source;
 use crate::net::fault::{Fault, is_connected_to_itself};
+use crate::net::{bind_source, sys};
 
-use super::transparent;
+use super::{source_port, transparent};
 
 /// The state of a non-blocking connect.
 #[derive(Debug, PartialEq, Eq)]
@@ -38,15 +38,28 @@ pub enum Started {
 pub enum Source {
     /// An address of this host, from `bind_source` or `movable_addresses`.
     Own(IpAddr),
-    /// The client's address (`transparent`).
+    /// The client's address (`transparent`). With port 0, the kernel chooses the port.
     Client(SocketAddr),
+    /// A TCP client's address and port, bound with [`source_port::bind_shared`].
+    ClientSharingPort(SocketAddr),
 }
 
 impl Source {
     pub fn ip(self) -> IpAddr {
         match self {
             Source::Own(address) => address,
-            Source::Client(client) => client.ip(),
+            Source::Client(client) | Source::ClientSharingPort(client) => client.ip(),
+        }
+    }
+
+    /// Returns the same source address, with a port that the kernel chooses.
+    pub fn with_any_port(self) -> Source {
+        match self {
+            Source::Own(_) => self,
+            Source::Client(mut client) | Source::ClientSharingPort(mut client) => {
+                client.set_port(0);
+                Source::Client(client)
+            }
         }
     }
 
@@ -54,6 +67,12 @@ impl Source {
         match self {
             Source::Own(address) => bind_source::bind(socket, address),
             Source::Client(client) => transparent::bind(socket, client).map_err(Fault::Local),
+            Source::ClientSharingPort(client) => {
+                sys::set_transparent(socket, client.is_ipv6(), true)
+                    .map_err(sys::errno_of)
+                    .and_then(|()| source_port::bind_shared(socket, client))
+                    .map_err(Fault::Local)
+            }
         }
     }
 }
@@ -73,6 +92,10 @@ pub fn start(
         sockopt::set_tcp_quickack(&socket, false).map_err(Fault::Local)?;
     }
     if let Some(source) = source {
+        if source != source.with_any_port() {
+            // Let the client's port be used towards several targets, and again after a reconnect.
+            sockopt::set_socket_reuseaddr(&socket, true).map_err(Fault::Local)?;
+        }
         source.bind(&socket)?;
     }
     match (rustix::net::connect(&socket, &target), source) {

@@ -7,6 +7,7 @@ pub mod listener; // opens and closes TCP listeners
 pub mod outgoing_ports; // finds local ports that outgoing connections occupy
 pub mod pipes; // pipes for `splice(2)`
 pub mod repair; // copies a connected socket to another machine
+pub mod source_port; // binds outgoing sockets to a given local port
 pub mod stream; // one socket of a session, with its readiness and error state
 pub mod transparent; // uses addresses of other hosts as local addresses (IP_TRANSPARENT)
 pub mod udp_ports; // opens and closes UDP ports

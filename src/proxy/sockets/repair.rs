@@ -14,8 +14,8 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use libc::{IPPROTO_TCP, SOL_SOCKET, c_int};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::net::{
-    RecvFlags, SendFlags, Shutdown, SocketFlags, SocketType, bind, connect, getpeername,
-    getsockname, recv, send, shutdown, sockopt,
+    RecvFlags, SendFlags, Shutdown, SocketFlags, SocketType, connect, getpeername, getsockname,
+    recv, send, shutdown, sockopt,
 };
 use serde::{Deserialize, Serialize};
 
@@ -50,6 +50,7 @@ const CLOSING: u8 = 11;
 const HAS_TIMESTAMPS: u8 = 1;
 const HAS_SACK: u8 = 2;
 const HAS_WINDOW_SCALE: u8 = 4;
+const HAS_MICROSECONDS: u8 = 64;
 const MSS: u32 = 2;
 const WINDOW_SCALE: u32 = 3;
 const SACK: u32 = 4;
@@ -105,6 +106,9 @@ pub struct TcpCopy {
     window_scales: u32,
     has_sack: bool,
     timestamp: Option<u32>,
+    /// Whether `timestamp` counts microseconds instead of milliseconds.
+    #[serde(default)]
+    has_microseconds: bool,
     /// The socket's window state, as the five fields of the kernel's `struct tcp_repair_window`.
     window: [u32; 5],
     /// The largest receive window that the socket would advertise (TCP_WINDOW_CLAMP).
@@ -270,7 +274,9 @@ fn copy_tcp(socket: BorrowedFd<'_>, attached: &mut Outgoing<'_>) -> io::Result<(
             * (u32::from(of_peer) | u32::from(own) << 16),
         has_sack: has(HAS_SACK),
         timestamp: Some(get_tcp(socket, libc::TCP_TIMESTAMP)?.cast_unsigned())
-            .filter(|_| has(HAS_TIMESTAMPS)),
+            .filter(|_| has(HAS_TIMESTAMPS))
+            .map(|it| with_unit(it, has(HAS_MICROSECONDS))),
+        has_microseconds: has(HAS_MICROSECONDS),
         window: acceptable_window(
             get_option(socket, IPPROTO_TCP, libc::TCP_REPAIR_WINDOW)?,
             received_upto,
@@ -383,7 +389,7 @@ impl SocketCopy {
             SocketCopy::Udp(_, buffer_bytes) => datagrams::prepare(&socket, buffer_bytes / 2),
             SocketCopy::Closed(_) => {}
         }
-        bind(&socket, &local)?;
+        super::source_port::bind(&socket, local)?;
         connect(&socket, &peer)?;
         if let SocketCopy::Tcp(_, tcp) = self {
             tcp.after_connect(&socket, attached)?;
@@ -422,6 +428,12 @@ impl SocketCopy {
     }
 }
 
+/// Sets the lowest bit of a TCP_TIMESTAMP value, which selects microseconds since Linux 6.7. On older
+/// kernels the bit is a part of the time. Both nodes set it, because either may run an older tcpffee.
+fn with_unit(timestamp: u32, has_microseconds: bool) -> u32 {
+    timestamp & !1 | u32::from(has_microseconds)
+}
+
 impl TcpCopy {
     fn before_connect(&self, socket: &OwnedFd) -> io::Result<()> {
         set_tcp(socket, libc::TCP_REPAIR, REPAIR_ON)?;
@@ -454,7 +466,9 @@ impl TcpCopy {
             set_tcp(
                 socket,
                 libc::TCP_TIMESTAMP,
-                timestamp.wrapping_add(2).cast_signed(),
+                with_unit(timestamp, self.has_microseconds)
+                    .wrapping_add(2)
+                    .cast_signed(),
             )?;
         }
         let [receive_bytes, send_bytes] = self.buffer_bytes;

@@ -83,6 +83,11 @@ pub enum Watch {
 }
 
 impl Stream {
+    /// Returns the socket's own address and port, or `None` for a Unix socket.
+    pub fn local_address(&self) -> Option<std::net::SocketAddr> {
+        rustix::net::getsockname(&self.socket).ok()?.try_into().ok()
+    }
+
     /// Wraps an accepted client socket, which has inherited its options from the listener.
     pub fn client(socket: OwnedFd) -> Stream {
         Stream::new(socket, Nagle::Off, false)

@@ -6,14 +6,18 @@
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::os::fd::AsFd;
 
 use rustix::io::Errno;
 use rustix::net::{connect, getsockname, sockopt};
 use socket2::{Domain, Protocol, Socket, Type};
 
+use super::connector::Source;
+use super::source_port::{self, LocalPorts};
 use crate::config::ProcessSettings;
 use crate::net::fault::{Fault, route_socket};
 use crate::net::sys;
+use crate::util::clock::Millis;
 
 /// The reason why this process cannot create the transparent sockets that a configuration needs.
 #[derive(Debug, thiserror::Error)]
@@ -65,7 +69,7 @@ pub struct TransparentClient {
 }
 
 impl TransparentClient {
-    /// Returns the client's address in the IP family of `target`, with port 0. Returns `None` if
+    /// Returns the client's address and port in the IP family of `target`. Returns `None` if
     /// the families differ, or the address is not a unicast address.
     pub fn in_family_of(self, target: SocketAddr) -> Option<SocketAddr> {
         let ip = self.address.ip().to_canonical();
@@ -73,15 +77,14 @@ impl TransparentClient {
             return None;
         }
         match (ip, target, target.ip().to_canonical()) {
-            (IpAddr::V4(_), SocketAddr::V4(_), _) => Some(SocketAddr::new(ip, 0)),
+            (IpAddr::V4(_), SocketAddr::V4(_), _) => Some(SocketAddr::new(ip, self.address.port())),
             // The target is an IPv4-mapped IPv6 address, so map the client's address too.
-            (IpAddr::V4(v4), SocketAddr::V6(_), IpAddr::V4(_)) => {
-                Some(SocketAddr::new(v4.to_ipv6_mapped().into(), 0))
-            }
+            (IpAddr::V4(v4), SocketAddr::V6(_), IpAddr::V4(_)) => Some(SocketAddr::new(
+                v4.to_ipv6_mapped().into(),
+                self.address.port(),
+            )),
             (IpAddr::V6(_), SocketAddr::V6(_), IpAddr::V6(_)) => {
-                let mut source = self.address; // keeps the scope id of a link-local address
-                source.set_port(0);
-                Some(source)
+                Some(self.address) // keeps the scope id of a link-local address
             }
             _ => None,
         }
@@ -133,12 +136,64 @@ fn is_unicast(address: SocketAddr) -> bool {
     }
 }
 
-/// Binds a socket to the client's address `source`, and lets the later connect choose a free port
-/// (IP_BIND_ADDRESS_NO_PORT). The client's own port is not used, because it would be taken if the
-/// client connects to two ports with the same target, or reuses its port at once.
-pub fn bind(socket: impl std::os::fd::AsFd, source: SocketAddr) -> Result<(), Errno> {
+/// Binds a socket to the client's address `source`. With port 0, the later connect chooses a free port.
+pub fn bind(socket: impl AsFd, source: SocketAddr) -> Result<(), Errno> {
     sys::set_transparent(&socket, source.is_ipv6(), true).map_err(sys::errno_of)?;
-    sys::bind_without_port(&socket, source)
+    match source.port() {
+        0 => sys::bind_without_port(&socket, source),
+        _ => source_port::bind(&socket, source),
+    }
+}
+
+/// Opens one worker's TCP connections from clients' addresses, with each client's own port if possible.
+#[derive(Debug, Default)]
+pub struct ClientPorts {
+    local_ports: LocalPorts,
+    /// The number of connections that have bound a port of `ip_local_port_range`, in the current `minute`
+    /// and in the one before. Their ports may still be in TIME_WAIT.
+    bound: [usize; 2],
+    minute: u64,
+}
+
+impl ClientPorts {
+    /// Calls `connect` with each possible source for `client`, until one has a usable port. `open` is the
+    /// number of connections of all `workers`.
+    pub fn connect<T>(
+        &mut self,
+        client: SocketAddr,
+        (open, workers): (usize, usize),
+        now: Millis,
+        mut connect: impl FnMut(Source) -> Result<T, Fault>,
+    ) -> Result<T, Fault> {
+        let is_final =
+            |it: &Result<T, Fault>| !matches!(it, Err(Fault::NoPort(_) | Fault::Local(_)));
+        let mut may_bind = client.port() != 0;
+        if self.local_ports.range(now).contains(&client.port()) {
+            // Share the port if possible. Many bound ports would leave none for this host's other connections.
+            let shared = connect(Source::ClientSharingPort(client));
+            if is_final(&shared) {
+                return shared;
+            }
+            let in_use = open + self.count_bound(now) * workers;
+            may_bind = !self.local_ports.is_reserved(client.port(), in_use, now);
+        }
+        // A bound socket may also replace the client's previous connection in TIME_WAIT.
+        let bound = may_bind.then(|| connect(Source::Client(client)));
+        bound
+            .filter(is_final)
+            .unwrap_or_else(|| connect(Source::Client(client).with_any_port()))
+    }
+
+    /// Counts one more bound port, and returns the number of recently bound ports.
+    fn count_bound(&mut self, now: Millis) -> usize {
+        let minute = now.0 / 60_000;
+        self.bound = match minute - std::mem::replace(&mut self.minute, minute) {
+            0 => [self.bound[0] + 1, self.bound[1]],
+            1 => [1, self.bound[0]],
+            _ => [1, 0],
+        };
+        self.bound.iter().sum()
+    }
 }
 
 /// An arbitrary port for UDP connects that only look up a route. No packet is sent to it.
@@ -196,23 +251,23 @@ mod tests {
     #[test]
     fn the_source_is_the_clients_address_in_the_targets_family() {
         for (client, target, expected) in [
-            ("192.0.2.1:5", "198.51.100.1:80", Some("192.0.2.1:0")),
+            ("192.0.2.1:5", "198.51.100.1:80", Some("192.0.2.1:5")),
             (
                 "[::ffff:192.0.2.1]:5",
                 "198.51.100.1:80",
-                Some("192.0.2.1:0"),
+                Some("192.0.2.1:5"),
             ),
             (
                 "192.0.2.1:5",
                 "[::ffff:198.51.100.1]:80",
-                Some("[::ffff:192.0.2.1]:0"),
+                Some("[::ffff:192.0.2.1]:5"),
             ),
             (
                 "[2001:db8::1]:5",
                 "[2001:db8::2]:80",
-                Some("[2001:db8::1]:0"),
+                Some("[2001:db8::1]:5"),
             ),
-            ("[fe80::1%3]:5", "[fe80::2%3]:80", Some("[fe80::1%3]:0")),
+            ("[fe80::1%3]:5", "[fe80::2%3]:80", Some("[fe80::1%3]:5")),
             ("192.0.2.1:5", "[2001:db8::2]:80", None),
             ("[2001:db8::1]:5", "198.51.100.1:80", None),
             ("[2001:db8::1]:5", "[::ffff:198.51.100.1]:80", None),
@@ -236,6 +291,24 @@ mod tests {
                 "{client} to {target}"
             );
         }
+    }
+
+    #[test]
+    fn on_an_old_kernel_many_clients_leave_some_local_ports_unbound() {
+        let mut ports = ClientPorts::default();
+        let range = ports.local_ports.range(Millis(0));
+        let mut keeps = |port, now| {
+            let client = SocketAddr::from(([192, 0, 2, 1], port));
+            let used = ports.connect(client, (0, 1), Millis(now), |source| match source {
+                Source::ClientSharingPort(_) => Err(Fault::Local(Errno::NOPROTOOPT)),
+                source => Ok(source),
+            });
+            used == Ok(Source::Client(client))
+        };
+        assert!(keeps(*range.end(), 0));
+        let unbound = range.clone().filter(|&port| !keeps(port, 1)).count();
+        assert_eq!(unbound, range.len() / 16);
+        assert!(!keeps(*range.end(), 60_000) && keeps(*range.end(), 120_000));
     }
 
     #[test]

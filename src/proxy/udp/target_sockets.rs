@@ -1,6 +1,7 @@
 //! Opens and reuses the sockets from UDP sessions to their servers, and chooses their local ports.
 //!
-//! The kernel chooses a free port at random. A session rejects two kinds of port, and lets the
+//! A `transparent` session keeps its client's port if that port is free. Otherwise
+//! the kernel chooses a free port at random. A session rejects two kinds of port, and lets the
 //! kernel choose again:
 //!
 //! - The last ports of `net.ipv4.ip_local_port_range`, if sessions occupy many ports. They are
@@ -14,7 +15,6 @@
 
 use std::collections::VecDeque;
 use std::net::{IpAddr, SocketAddr};
-use std::ops::RangeInclusive;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
@@ -25,23 +25,13 @@ use rustix::net::{SocketFlags, SocketType, connect, connect_unspec, getsockname}
 use crate::net::address::family;
 use crate::net::fault::Fault;
 use crate::proxy::sockets::connector::Source;
-use crate::proxy::sockets::{datagrams, outgoing_ports};
+use crate::proxy::sockets::source_port::LocalPorts;
+use crate::proxy::sockets::{datagrams, transparent};
 use crate::proxy::worker::arena::{SessionId, Subject};
 use crate::util::clock::Millis;
 
 /// The size of the kernel's receive buffer for one session's socket to its server.
 const BUFFER_BYTES: usize = 1024 * 1024;
-/// The default of `ip_local_port_range`, which is assumed if the process cannot read the real
-/// value.
-const USUAL_RANGE: RangeInclusive<u16> = 32_768..=60_999;
-/// How long the value of `ip_local_port_range` is cached before it is read again.
-const RANGE_CACHE_TIME: Duration = Duration::from_secs(1);
-/// The last `1 / RESERVE_SHARE` of the local port range is reserved for health checks, name lookups
-/// and other programs.
-const RESERVE_SHARE: usize = 16;
-/// Local ports are reserved for other uses (`RESERVE_SHARE`) only while UDP sessions occupy more
-/// than `1 / FEW_SHARE` of the port range.
-const FEW_SHARE: usize = 3;
 /// New sessions avoid the local ports that were released most recently, so that they do not receive
 /// late answers meant for an ended session. This applies to `1 / RESTING_SHARE` of the free ports.
 const RESTING_SHARE: usize = 8;
@@ -100,7 +90,7 @@ struct Spare {
 }
 
 /// One worker's state for opening and reusing the sockets from UDP sessions to servers.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct TargetSockets {
     /// The disconnected sockets that are kept for reuse, oldest first.
     spares: VecDeque<Spare>,
@@ -109,31 +99,14 @@ pub struct TargetSockets {
     owners: Vec<Option<SessionId>>,
     /// The time up to which the event loop has reported all socket events.
     reported_until: Millis,
-    range: RangeInclusive<u16>,
-    range_until: Millis,
-}
-
-impl Default for TargetSockets {
-    fn default() -> TargetSockets {
-        TargetSockets {
-            spares: VecDeque::new(),
-            owners: Vec::new(),
-            reported_until: Millis(0),
-            range: USUAL_RANGE,
-            range_until: Millis(0),
-        }
-    }
+    local_ports: LocalPorts,
 }
 
 impl TargetSockets {
     /// Returns the size of `ip_local_port_range`, which is the number of local ports per source
     /// address.
     pub fn ports(&mut self, now: Millis) -> usize {
-        if now >= self.range_until {
-            self.range = outgoing_ports::range().unwrap_or(USUAL_RANGE);
-            self.range_until = now + RANGE_CACHE_TIME;
-        }
-        self.range.len()
+        self.local_ports.range(now).len()
     }
 
     /// Returns a UDP socket that is connected to `target`, and its local port. Connecting sends no
@@ -146,6 +119,14 @@ impl TargetSockets {
         in_use: usize,
         now: Millis,
     ) -> Result<(OwnedFd, LocalPort), Fault> {
+        if let Some(Source::Client(client)) = source
+            && client.port() != 0
+            && !self.local_ports.is_reserved(client.port(), in_use, now)
+            && let Ok(kept) = connect_bound(target, |socket| transparent::bind(socket, client))
+        {
+            return Ok(kept);
+        }
+        let source = source.map(Source::with_any_port);
         let (is_ipv6, source_ip) = (target.is_ipv6(), source.map(Source::ip));
         let is_transparent = matches!(source, Some(Source::Client(_)));
         let kind = (!is_transparent).then_some(Kind {
@@ -156,20 +137,13 @@ impl TargetSockets {
         let is_watched = spare.is_some();
         let socket = spare.map_or_else(|| open(target, source), Ok)?;
         let ports = self.ports(now);
-        let end = usize::from(*self.range.end()) + 1;
-        let reserved = if in_use > ports / FEW_SHARE {
-            ports / RESERVE_SHARE
-        } else {
-            0
-        };
-        let reserve = end - reserved..end;
         let resting = ports.saturating_sub(in_use).max(ports / 4) / RESTING_SHARE;
         for draws_left in (0..MAX_DRAWS).rev() {
             let local = draw(&socket, target, source_ip)?;
             let port = local.port();
             // Reject reserved ports. Also reject the target's own address and port, because a
             // socket connected to itself would receive its own datagrams as answers.
-            let is_allowed = !reserve.contains(&port.into()) && local != target;
+            let is_allowed = !self.local_ports.is_reserved(port, in_use, now) && local != target;
             if is_allowed && (releases_after(port) >= resting || draws_left < MAX_DRAWS / 4) {
                 return Ok((
                     socket,
@@ -249,6 +223,21 @@ impl TargetSockets {
             self.spares.pop_front();
         }
     }
+}
+
+/// Returns a UDP socket that is connected to `target`, from the address and port that `bind` gives it.
+pub fn connect_bound(
+    target: SocketAddr,
+    bind: impl FnOnce(&OwnedFd) -> Result<(), Errno>,
+) -> Result<(OwnedFd, LocalPort), Fault> {
+    let socket = open(target, None)?;
+    bind(&socket).map_err(Fault::Local)?;
+    let port = LocalPort {
+        port: draw(&socket, target, None)?.port(),
+        kind: None,
+        is_watched: false,
+    };
+    Ok((socket, port))
 }
 
 fn number_of(socket: &OwnedFd) -> u32 {

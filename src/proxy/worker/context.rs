@@ -16,6 +16,7 @@ use crate::proxy::shares::Shares;
 use crate::proxy::sockets::datagrams::{Receiver, Sender};
 use crate::proxy::sockets::direction::BUFFER_BYTES;
 use crate::proxy::sockets::pipes::PipePool;
+use crate::proxy::sockets::transparent::ClientPorts;
 use crate::proxy::udp;
 use crate::util::clock::Millis;
 
@@ -32,6 +33,7 @@ pub struct Context {
     pub shares: Shares,
     pub udp_table: udp::Table,
     pub udp_sockets: udp::TargetSockets,
+    pub client_ports: ClientPorts,
     pub absent_clients: udp::AbsentClients,
     pub cells: WorkerCells,
     pub buffers: Buffers,
@@ -70,6 +72,7 @@ impl Context {
             shares: Shares::default(),
             udp_table: udp::Table::default(),
             udp_sockets: udp::TargetSockets::default(),
+            client_ports: ClientPorts::default(),
             absent_clients: udp::AbsentClients::default(),
             cells: WorkerCells::new(index),
             buffers: Buffers {

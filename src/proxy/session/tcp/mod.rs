@@ -8,16 +8,17 @@ mod linger; // keeps an ended connection open for evacuation until its bytes are
 mod relay;
 
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
 use std::rc::Rc;
 use std::time::Duration;
 
 use mio::event::Event;
 use rustix::io::Errno;
-use rustix::net::{RecvFlags, getsockname, recv, sockopt};
+use rustix::net::{RecvFlags, recv, sockopt};
 
 use super::{Session, Side, State, Step, Transport};
+use crate::config::canonical;
 use crate::groups::Groups;
 use crate::net::address::Port;
 use crate::net::fault::Fault;
@@ -230,9 +231,8 @@ impl Transport for Tcp {
         (self.to_target.bytes, self.to_client.bytes)
     }
 
-    fn local_ip(&self) -> Option<IpAddr> {
-        let local = SocketAddr::try_from(getsockname(&self.client.socket).ok()?).ok()?;
-        Some(local.ip().to_canonical())
+    fn local_address(&self) -> Option<SocketAddr> {
+        self.client.local_address().map(canonical)
     }
 
     fn watch_client(&mut self, cx: &Context, id: SessionId) -> io::Result<()> {
@@ -245,12 +245,18 @@ impl Transport for Tcp {
 
     fn open(
         &mut self,
-        _: &mut Context,
+        cx: &mut Context,
         address: SocketAddr,
         source: Option<Source>,
         data_follows: bool,
     ) -> Result<Started, Fault> {
-        connector::start(address, source, data_follows)
+        let Some(Source::Client(client)) = source else {
+            return connector::start(address, source, data_follows);
+        };
+        let load = (cx.shared.connections.open(), cx.shared.workers.len());
+        cx.client_ports.connect(client, load, cx.now, |source| {
+            connector::start(address, Some(source), data_follows)
+        })
     }
 
     fn connected(session: &Session<Tcp>) -> Option<Millis> {
@@ -290,7 +296,7 @@ impl Transport for Tcp {
         }));
         session.end_attempt();
         let proxied = session.proxied.take();
-        if let Some(version) = upstream.group.send_proxy {
+        if let Some(version) = upstream.header() {
             session.send_proxy_header(cx, version, proxied)?;
         }
         session.watch_client(cx)?;

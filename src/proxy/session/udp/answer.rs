@@ -235,7 +235,7 @@ impl Session<Udp> {
     fn read_reports(&mut self, cx: &mut Context) -> bool {
         let has_header = self
             .assigned_group()
-            .is_some_and(|it| it.send_proxy.is_some());
+            .is_some_and(|it| it.settings.header_at(self.port).is_some());
         let header = if has_header {
             self.header()
         } else {

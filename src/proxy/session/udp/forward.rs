@@ -333,7 +333,7 @@ impl Server {
     /// upstream's group.
     pub(super) fn new(exchange: Exchange, upstream: &Upstream<'_>) -> Server {
         let of_group = &upstream.group.settings;
-        let header = match (upstream.group.send_proxy, of_group.udp_header) {
+        let header = match (upstream.header(), of_group.udp_header) {
             (None, _) => Header::None,
             (Some(_), None | Some(UdpHeader::First)) => Header::Next,
             (Some(_), Some(UdpHeader::Every)) => Header::Every,

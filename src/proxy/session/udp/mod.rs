@@ -15,7 +15,7 @@ mod queue; // holds datagrams until they can be sent to a target
 mod watch;
 
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -367,8 +367,8 @@ impl Transport for Udp {
         (self.bytes_to_target, self.bytes_to_client)
     }
 
-    fn local_ip(&self) -> Option<IpAddr> {
-        Some(self.local.ip())
+    fn local_address(&self) -> Option<SocketAddr> {
+        Some(self.local)
     }
 
     fn watch_client(&mut self, _: &Context, _: SessionId) -> io::Result<()> {
