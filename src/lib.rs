@@ -31,6 +31,7 @@ pub mod health; // health checks
 pub mod logging; // log output and log filters
 pub mod net; // addresses, names, socket options, PROXY protocol headers
 pub mod proxy; // accepts connections, connects them to servers, relays
+mod recovery; // resets or continues the sessions that a crash has left behind
 pub mod stats; // statistics: HTTP server, API, metrics, dashboard
 pub mod stick_table; // which client belongs to which group
 pub mod supervisor; // the life cycle of the process: start, reload, stop

@@ -11,11 +11,13 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tcpffee_raft::driver::boot_time;
+use tcpffee_raft::ids::NodeId;
 use tcpffee_raft::transport::{LinkState, SideStreamHandler};
 
 use super::identity::node_id;
 use super::{Cluster, ClusterView, raft_group};
 use crate::config::{KeyType, PeerSettings, ProcessSettings};
+use crate::stick_table::replicated::capability::Capability;
 use crate::stick_table::replicated::node::NodeCounts;
 use crate::util::histogram::Buckets;
 use crate::util::wait_until;
@@ -147,6 +149,21 @@ impl ClusterView {
             Some((peer, proposals))
         });
         others.collect()
+    }
+
+    /// Returns the connected nodes that take this node's session list, each with its address for links.
+    pub(crate) fn session_list_receivers(&self) -> Vec<(NodeId, SocketAddr)> {
+        let replica = self.node.replica();
+        let (roles, mut peers) = (
+            replica.roles(),
+            super::notes::connected(&self.stick_table.status()),
+        );
+        peers.retain(|(id, _)| {
+            Capability::SessionLists.is_in(replica.version())
+                && self.notes.is_member(*id)
+                && !roles.witnesses.contains(id)
+        });
+        peers
     }
 
     pub(crate) fn is_connected_to_a_peer(&self) -> bool {

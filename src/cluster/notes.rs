@@ -87,6 +87,10 @@ impl Notes {
             .collect()
     }
 
+    pub fn is_member(&self, node: NodeId) -> bool {
+        self.state.locked().members.contains(&node)
+    }
+
     /// Handles `note` and the notes that follow on `link`, until the sender closes the link.
     pub fn receive(&self, mut link: Link, mut note: Note) -> io::Result<()> {
         loop {
@@ -238,7 +242,8 @@ pub(super) fn connected(status: &Status) -> Peers {
     peers.map(|it| (it.id, it.addresses[1])).collect()
 }
 
-fn connect(to: SocketAddr, config: &ProcessSettings) -> io::Result<Link> {
+/// Opens a link to the node that accepts notes at `to`.
+pub(crate) fn connect(to: SocketAddr, config: &ProcessSettings) -> io::Result<Link> {
     let secrets = super::secrets(config).map_err(io::Error::other)?;
     Link::connect(to, &secrets, &config.movable_addresses)
 }

@@ -52,6 +52,7 @@ use crate::cluster::{Cluster, ClusterView};
 use crate::config::Protocol;
 use crate::net::sys;
 use crate::proxy::{HandedRates, MovedSessions, View};
+use crate::recovery::{Recovery, Update};
 use crate::util::clock::{Clock, Millis};
 use crate::util::locks::Lock;
 use crate::util::wait_until;
@@ -68,7 +69,7 @@ use watch::Watch;
 const FORMAT: u32 = 1;
 
 /// A message from the node that gives its connections away. The first message on a connection
-/// between two nodes is `Offer`, `Ask`,  `StandAside`, `Abort` or `Note`.
+/// between two nodes is `Offer`, `Ask`, `StandAside`, `Abort`, `Note` or `SessionList`.
 #[derive(Debug, Serialize, Deserialize)]
 enum FromLeaving {
     Offer(Offer),
@@ -88,6 +89,8 @@ enum FromLeaving {
     Done,
     /// A note, which is no step of a move, but arrives on the same kind of link.
     Note(Note),
+    /// The first update of a node's session list, which is no step of a move either.
+    SessionList(Update),
 }
 
 /// The leaving node's description of the virtual IPs and connections that it proposes to move to
@@ -162,6 +165,7 @@ struct Shared {
     proxy: View,
     cluster: Option<ClusterView>,
     notices: Arc<Notices>,
+    recovery: Arc<Recovery>,
     /// Passes other nodes' requests to take over their connections to the supervisor thread.
     offers: Sender<OfferedMove>,
 }
@@ -224,6 +228,7 @@ impl Evacuation {
         paths: [&Path; 2],
         cluster: Option<&Cluster>,
         notices: Arc<Notices>,
+        recovery: Arc<Recovery>,
         is_upgrade: bool,
     ) -> Evacuation {
         let config = &proxy.in_force().config;
@@ -246,6 +251,7 @@ impl Evacuation {
             proxy,
             cluster: cluster.map(Cluster::view),
             notices,
+            recovery,
             addresses,
             is_witness: config.is_witness,
             block: InboundBlock::default(),
@@ -268,6 +274,12 @@ impl Evacuation {
     /// Pass each request to [`Evacuation::receive`].
     pub fn offers(&self) -> Receiver<OfferedMove> {
         self.offers.clone()
+    }
+
+    /// Returns a function that tells whether connections are moving from or to this node.
+    pub fn move_detector(&self) -> impl Fn() -> bool + use<> {
+        let shared = Arc::downgrade(&self.shared);
+        move || shared.upgrade().is_some_and(|it| it.block.is_on())
     }
 
     /// Returns whether any virtual IP in `movable_addresses` is currently assigned to this machine.

@@ -17,7 +17,7 @@ use crate::util::clock::Clock;
 use crate::util::locks::Lock;
 use crate::util::{counted, wait_until};
 
-/// The maximum number of simultaneous incoming evacuation links. The limit is needed because any
+/// The maximum number of simultaneous incoming links, apart from one session list for each peer. The limit is needed because any
 /// host that reaches Raft's ports can open a link.
 const MAX_LINKS: usize = 16;
 /// How long another node's request to take over its connections waits for the supervisor thread to
@@ -55,10 +55,11 @@ pub(crate) struct OfferedMove {
 pub(super) fn handler(shared: Weak<Shared>) -> SideStreamHandler {
     let links = Arc::new(());
     Box::new(move |socket, secrets| {
-        if Arc::strong_count(&links) > MAX_LINKS {
-            return;
-        }
-        let (Some(shared), counted) = (shared.upgrade(), Arc::clone(&links)) else {
+        let has_room = |it: &Arc<Shared>| {
+            Arc::strong_count(&links) <= MAX_LINKS + it.proxy.in_force().config.peers.len()
+        };
+        let (Some(shared), counted) = (shared.upgrade().filter(has_room), Arc::clone(&links))
+        else {
             return;
         };
         let answer = move || {
@@ -77,9 +78,16 @@ pub(super) fn handler(shared: Weak<Shared>) -> SideStreamHandler {
 }
 
 impl Shared {
-    fn answer(&self, mut link: Link) -> io::Result<()> {
+    fn answer(self: Arc<Self>, mut link: Link) -> io::Result<()> {
         let failed = |reason: &str| FromOther::Failed(reason.to_owned());
-        match link.receive(ANSWER_TIMEOUT)?.0 {
+        let (message, bytes) = link.receive(ANSWER_TIMEOUT)?;
+        match message {
+            FromLeaving::SessionList(update) => {
+                // Release the evacuation's state, because this link may last longer than that state should.
+                let recovery = Arc::clone(&self.recovery);
+                drop(self);
+                recovery.receive_list(link, update, bytes)
+            }
             FromLeaving::Ask { offer, is_thorough } => link.send(&FromOther::Condition(
                 self.condition(Some(&offer), is_thorough),
             )),
@@ -225,6 +233,7 @@ impl Evacuation {
         if !shared.decisions.decide(offer.id, has_arrived()) {
             return Err(io::Error::other("the address has not arrived"));
         }
+        shared.recovery.note_taken_over(&offer.addresses);
         let count = arrival.sessions();
         if let Err(error) = proxy.welcome(arrival, (rates, link.behind_ms), || drop(block)) {
             log::error!("some connections from another node are lost: {error}");

@@ -207,6 +207,7 @@ impl Proxy {
             client_rates: ClientRates::default(),
             latest_calls: Default::default(),
             failed_sessions: Default::default(),
+            lasting: Default::default(),
             movable_sources: Default::default(),
             buffered: BufferedBytes::default(),
             counters: (0..parts.workers)

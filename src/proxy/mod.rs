@@ -40,6 +40,7 @@ mod upstream; // the target of a session and its addresses
 mod failed_sessions; // the last failed connections of each client
 pub(crate) mod generation; // one immutable version of the configuration, with its groups
 mod handover; // moves listeners and sessions to another process, in an upgrade or evacuation
+pub(crate) mod lasting; // lists the addresses of lasting sessions, for the recovery from a crash
 mod lifecycle; // starts, reloads and stops the proxy
 mod open_sessions; // lists, counts and closes sessions for operators
 pub(crate) mod service; // a service's settings and the data derived from them

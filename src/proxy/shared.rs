@@ -41,6 +41,7 @@ pub struct Shared {
     pub client_rates: ClientRates,
     pub latest_calls: LatestCalls,
     pub failed_sessions: super::FailedSessions,
+    pub(super) lasting: super::lasting::SessionList,
     pub movable_sources: MovableSources,
     pub buffered: BufferedBytes,
     /// The counters of each worker, indexed by worker number.

@@ -63,6 +63,10 @@ pub fn check_distinct(environment: &Environment, config_path: &Path) -> Result<(
             saved_groups::path_beside(&environment.stick_table_save_path),
         ),
         (
+            "the session list beside TCPFFEE_STICK_TABLE_SAVE_PATH",
+            crate::recovery::path_beside(&environment.stick_table_save_path),
+        ),
+        (
             "TCPFFEE_HEALTHCHECK_SAVE_PATH",
             environment.healthcheck_save_path.clone(),
         ),

@@ -45,6 +45,7 @@ use crate::groups::saved_groups::GroupUpdate;
 use crate::health::{Health, Plan};
 use crate::net::resolve::Resolver;
 use crate::proxy::Proxy;
+use crate::recovery::Recovery;
 use crate::stats::{self, Statistics};
 
 use crate::util::clock::Clock;
@@ -80,6 +81,7 @@ pub struct Supervisor {
     health: Health,
     mode: Mode,
     evacuation: Evacuation,
+    recovery: Arc<Recovery>,
     clock: Clock,
     /// The lock on the stick table's files. It is held until the table has been saved at the stop.
     path_lock: PathLock,

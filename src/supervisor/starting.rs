@@ -25,6 +25,7 @@ use crate::groups::{GroupRegistry, TargetState};
 use crate::health::{self, HandedChecks};
 use crate::net::resolve::Resolver;
 use crate::proxy::{self, InheritedListeners, Proxy};
+use crate::recovery::Recovery;
 use crate::stats::{self, Statistics};
 use crate::stick_table::save::{self, KeyShape};
 use crate::util::clock::Clock;
@@ -245,6 +246,15 @@ impl<'a> Starting<'a> {
             stored,
             Arc::clone(&event_log),
         );
+        let is_upgrade = self.watchdog.is_some();
+        let recovery = Recovery::new(
+            proxy.view(),
+            mode.cluster().map(Cluster::view),
+            &start.environment.stick_table_save_path,
+        );
+        if !is_upgrade {
+            recovery.restore();
+        }
         proxy.resume();
 
         let statuses = proxy.statuses();
@@ -261,7 +271,6 @@ impl<'a> Starting<'a> {
             watched_loops: watched_loops.clone(),
         })?;
 
-        let is_upgrade = self.watchdog.is_some();
         mode.attach(&proxy, &health, is_upgrade)?;
 
         let statistics = Arc::new(Statistics::new(stats::Sources {
@@ -289,12 +298,15 @@ impl<'a> Starting<'a> {
             [pid_file.path(), &start.environment.stick_table_save_path],
             mode.cluster(),
             Arc::clone(&statistics.evacuation),
+            Arc::clone(&recovery),
             is_upgrade,
         );
+        recovery.start(is_upgrade, evacuation.move_detector());
         Ok(Supervisor {
             failover,
             rebalance: None,
             evacuation,
+            recovery,
             proxy,
             health,
             mode,

@@ -81,6 +81,7 @@ impl Supervisor {
         if let Err(error) = self.groups.saved().file().await_saved(STEP_TIMEOUT) {
             log::error!("the groups are not saved: {error}");
         }
+        self.recovery.stop();
         drop(self.path_lock);
         drop(self.statistics_listener);
         drop(self.statistics_server);

@@ -12,7 +12,7 @@ use super::result_of;
 use crate::net::channel::{Descriptor, Incoming, MAX_DESCRIPTORS, Outgoing};
 use crate::proxy::Proxy;
 use crate::proxy::sockets::listener::ListenOptions;
-use crate::proxy::sockets::udp_ports::UdpPortKey;
+use crate::proxy::sockets::udp_ports::{Steering, UdpPortKey};
 use crate::proxy::worker::Worker;
 
 /// The maximum number of TCP listeners in one message. It is small because each listener needs an
@@ -34,6 +34,8 @@ enum Sockets {
     Udp {
         port: UdpPortKey,
         sockets: Vec<Descriptor>,
+        #[serde(default)]
+        steering: Option<Steering>,
     },
 }
 
@@ -61,7 +63,7 @@ impl<S> Listening<S> {
 pub struct InheritedListeners {
     /// The TCP listeners, each with the index of the worker that owns it.
     tcp: Vec<(usize, Listening<OwnedFd>)>,
-    udp: BTreeMap<UdpPortKey, Vec<OwnedFd>>,
+    udp: BTreeMap<UdpPortKey, (Vec<OwnedFd>, Option<Steering>)>,
 }
 
 impl InheritedListeners {
@@ -74,11 +76,16 @@ impl InheritedListeners {
                     self.tcp.push((worker, listener.with(socket)));
                 }
             }
-            Sockets::Udp { port, sockets } => {
+            Sockets::Udp {
+                port,
+                sockets,
+                steering,
+            } => {
                 for socket in sockets {
                     self.udp
                         .entry(port)
-                        .or_default()
+                        .or_insert((Vec::new(), steering))
+                        .0
                         .push(attached.descriptor(socket)?);
                 }
             }
@@ -87,7 +94,7 @@ impl InheritedListeners {
     }
 
     pub(in crate::proxy) fn sockets(&self) -> usize {
-        self.tcp.len() + self.udp.values().map(Vec::len).sum::<usize>()
+        self.tcp.len() + self.udp.values().map(|it| it.0.len()).sum::<usize>()
     }
 
     /// Returns the distinct addresses of the TCP listeners, each with whether the listener is
@@ -144,8 +151,15 @@ impl Proxy {
             for some in port.sockets.chunks(MAX_DESCRIPTORS) {
                 let mut attached = Outgoing::default();
                 let sockets = some.iter().map(|it| attached.descriptor(it)).collect();
-                let port = port.key();
-                send(HandedListeners(Sockets::Udp { port, sockets }), &attached)?;
+                let (port, steering) = (port.key(), port.steering);
+                send(
+                    HandedListeners(Sockets::Udp {
+                        port,
+                        sockets,
+                        steering,
+                    }),
+                    &attached,
+                )?;
             }
         }
         Ok(())
@@ -163,9 +177,18 @@ impl Proxy {
                 worker.add_listener(it.address, it.socket, it.options)
             });
         }
+        // Earlier versions do not name their steering, which they use only with `movable_addresses`.
+        let unnamed = self
+            .in_force()
+            .config
+            .movable_addresses
+            .first()
+            .map(|_| Steering::Plain);
         let ports = udp
             .into_iter()
-            .map(|(key, sockets)| self.udp_ports.add(key, sockets))
+            .map(|(key, (sockets, steering))| {
+                self.udp_ports.add(key, sockets, steering.or(unnamed))
+            })
             .collect();
         self.set_udp_ports(ports);
     }

@@ -15,7 +15,7 @@ use crate::net::channel::{Descriptor, Outgoing};
 use crate::net::sys;
 use crate::proxy::session::AnySession;
 use crate::proxy::sockets::repair::{Addresses, SocketCopy};
-use crate::proxy::sockets::udp_ports::worker_of;
+use crate::proxy::sockets::udp_ports::Steering;
 use crate::proxy::worker::Worker;
 use crate::proxy::worker::arena::SessionId;
 use crate::proxy::{End, HandedRates, Proxy};
@@ -301,7 +301,7 @@ fn copy_share(
         .iter()
         .filter_map(|&id| Some((id, sessions.get(id)?)))
     {
-        let to = worker_of(session.client_address(), workers);
+        let to = Steering::Plain.worker_of(session.client_address(), workers);
         by_worker.entry(to).or_default().push((id, session));
     }
     for (worker, left) in by_worker {

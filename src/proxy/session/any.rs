@@ -11,6 +11,7 @@ use super::{Review, Session, State, Step, Tcp, Transport, Udp};
 use crate::groups::GroupCounters;
 use crate::proxy::End;
 use crate::proxy::generation::ServiceView;
+use crate::proxy::lasting::Record;
 use crate::proxy::open_sessions::{OpenSession, Selection};
 use crate::proxy::service::Service;
 use crate::proxy::udp::Need;
@@ -75,6 +76,11 @@ impl AnySession {
             AnySession::Tcp(connection) => Some(connection.transport.local_address()?.ip()),
             AnySession::Udp(_) => None,
         }
+    }
+
+    /// Describes the session for the session list, unless nothing could be done after its loss.
+    pub(in crate::proxy) fn record(&self) -> Option<Record> {
+        either!(self, it => it.record())
     }
 
     pub fn accepted(&self) -> Millis {

@@ -48,6 +48,7 @@ impl<T: Transport> Session<T> {
         self.uncount_client(cx);
         self.release_slot(cx);
         cx.reactor.cancel(self.id);
+        cx.lister.note_change(self.id, cx.now);
         self.release_assignment(cx);
         self.report_end(cx, end, T::connected(self));
     }

@@ -345,6 +345,7 @@ impl<T: Transport> Session<T> {
         upstream.group.counters.add_connections(cx.index, 1);
         upstream.group.note_served();
         self.connecting = None;
+        cx.lister.note_change(self.id, cx.now);
         T::start(self, cx, upstream)
     }
 

@@ -1,7 +1,11 @@
 //! Matches sessions against an operator's filter, and describes them for listings.
 
+use std::net::SocketAddr;
+
 use super::failure::MIN_WAIT;
 use super::{Session, Transport};
+use crate::net::address::Endpoint;
+use crate::proxy::lasting::{Ends, Record};
 use crate::proxy::open_sessions::{OpenSession, Selection};
 use crate::proxy::worker::Context;
 use crate::stick_table::route::StickTable;
@@ -41,6 +45,29 @@ impl<T: Transport> Session<T> {
     fn entry_key(&self, cx: &Context) -> Option<Key> {
         let entry = cx.shared.sticks.describe(self.assignment?.stick)?;
         Some(entry.key().to_key())
+    }
+
+    /// Describes the session for the session list. `peer` is the address that its packets come from.
+    pub(super) fn record_from(&self, peer: SocketAddr) -> Option<Record> {
+        let server = match (&self.target, self.endpoint()) {
+            (Some(target), Some(&Endpoint::Ip(peer))) => {
+                target.local_address().map(|local| Ends { local, peer })
+            }
+            _ => None,
+        };
+        Some(Record {
+            is_udp: T::IS_UDP,
+            client: Ends {
+                local: self.transport.local_address()?,
+                peer,
+            },
+            server,
+            is_transparent: self.assigned_group().is_some_and(|it| it.transparent)
+                && server
+                    .is_some_and(|it| it.local.ip().to_canonical() == self.client_address.ip()),
+            is_answered: T::is_established(self),
+            key: Vec::new(),
+        })
     }
 
     pub(super) fn describe(&self, cx: &Context) -> OpenSession {

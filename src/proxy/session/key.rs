@@ -131,7 +131,7 @@ impl<T: Transport> Session<T> {
 
     /// Returns a usable group of the session's service whose target has the IP address of `server`.
     /// Prefers a group whose target port also matches.
-    fn group_with(&self, server: SocketAddr) -> Option<StickId> {
+    pub(super) fn group_with(&self, server: SocketAddr) -> Option<StickId> {
         let groups = self.view.groups.of_service(self.config().id);
         let usable = groups.filter(|group| group.status().is_usable() && !group.settings.is_gone());
         let at_host = usable.filter_map(|group| {

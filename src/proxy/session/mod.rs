@@ -13,7 +13,7 @@ mod any; // the worker's interface to a session of either protocol
 mod admit;
 mod close;
 mod connect;
-mod describe; // selects and describes sessions for operator commands
+mod describe; // selects and describes sessions for operator commands and the session list
 mod failover;
 mod failure; // decides whether an ended session is recorded as a failure
 mod guard; // decides whether a connected session may keep relaying
@@ -63,7 +63,7 @@ pub use any::AnySession;
 pub use guard::Review;
 pub use handover::{HandedSession, Queued, Timeouts};
 pub use tcp::Tcp;
-pub use udp::Udp;
+pub use udp::{Reopened, Udp};
 
 static WATCH_FAILED: RateLimit = RateLimit::new();
 
@@ -330,6 +330,7 @@ impl<T: Transport> Session<T> {
         port: Port,
         view: Rc<ServiceView>,
     ) -> Session<T> {
+        cx.lister.note_change(id, cx.now);
         Session {
             id,
             state: State::Running,

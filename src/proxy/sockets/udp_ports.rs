@@ -40,6 +40,38 @@ pub struct UdpPort {
     /// Whether a reload or shutdown has removed the port, so that it stays open only until its
     /// sessions have ended.
     pub is_closing: AtomicBool,
+    /// `None` if the kernel chooses a client's worker by its own hash.
+    pub steering: Option<Steering>,
+}
+
+/// The rule by which the kernel chooses the worker for a client's datagrams. The kernel's own hash has a
+/// secret, but a session from another process must be given to the worker that will receive its datagrams.
+#[derive(Clone, Copy, Debug, serde::Serialize, serde::Deserialize)]
+pub enum Steering {
+    /// The rule with `movable_addresses`. Nodes of all versions rely on it when they evacuate.
+    Plain,
+    /// A rule that also spreads clients that use only even ports.
+    Mixed,
+}
+
+impl Steering {
+    /// Returns the factor and the right shift that turn a client's address and port into its hash.
+    fn hash(self) -> (u32, u32) {
+        match self {
+            Steering::Plain => (1, 0),
+            Steering::Mixed => (0x9e37_79b1, 16),
+        }
+    }
+
+    /// Returns the index of the worker that receives the datagrams of `client`.
+    pub fn worker_of(self, client: SocketAddr, workers: usize) -> usize {
+        let last_bits = match client {
+            SocketAddr::V4(client) => client.ip().to_bits(),
+            SocketAddr::V6(client) => client.ip().to_bits() as u32,
+        };
+        let (factor, shift) = self.hash();
+        ((last_bits ^ u32::from(client.port())).wrapping_mul(factor) >> shift) as usize % workers
+    }
 }
 
 /// The address and the IPv6-only flag of a UDP port, which together identify it among the open
@@ -50,6 +82,21 @@ pub type UdpPortsByKey = HashMap<UdpPortKey, Arc<UdpPort>>;
 impl UdpPort {
     pub fn key(&self) -> UdpPortKey {
         (self.address, self.v6only)
+    }
+
+    /// Returns whether the port's sockets can receive the datagrams that are sent to `local`.
+    pub fn covers(&self, local: SocketAddr) -> bool {
+        let has_family =
+            self.address.is_ipv6() == local.is_ipv6() || self.address.is_ipv6() && !self.v6only;
+        has_family && overlap(self.address, local)
+    }
+
+    /// Returns the index of the worker that receives the datagrams of `client`, if that is known.
+    pub fn worker_of(&self, client: SocketAddr) -> Option<usize> {
+        match self.sockets.len() {
+            1 => Some(0),
+            workers => Some(self.steering?.worker_of(client, workers)),
+        }
     }
 }
 
@@ -85,12 +132,22 @@ impl UdpPorts {
             }
             let is_new = !own.any(|own| overlap(own.address, address));
             let options = BindOptions::of(config, Protocol::Udp, address);
-            let sockets = bind_all(address, workers, options, is_new);
+            let sockets: io::Result<Vec<_>> = (0..workers)
+                .map(|it| bind_one(address, options, is_new && it == 0))
+                .collect();
             let sockets = sockets.map_err(|source| ListenError::of_udp(address, source))?;
-            if !config.movable_addresses.is_empty() && workers > 1 {
-                steer_by_client(&sockets).map_err(|source| ListenError::of_udp(address, source))?;
-            }
-            Ok(self.add((address, v6only), sockets))
+            let steering = if workers == 1 {
+                None
+            } else if config.movable_addresses.is_empty() {
+                steer(&sockets, Steering::Mixed).ok()
+            } else {
+                Some(
+                    steer(&sockets, Steering::Plain)
+                        .map_err(|source| ListenError::of_udp(address, source))?,
+                )
+            };
+            start_receiving(&sockets).map_err(|source| ListenError::of_udp(address, source))?;
+            Ok(self.add((address, v6only), sockets, steering))
         };
         config
             .listeners(Protocol::Udp)
@@ -130,13 +187,19 @@ impl UdpPorts {
     }
 
     /// Creates a [`UdpPort`] from sockets that are already bound, and adds it to the open ports.
-    pub fn add(&mut self, (address, v6only): UdpPortKey, sockets: Vec<OwnedFd>) -> Arc<UdpPort> {
+    pub fn add(
+        &mut self,
+        (address, v6only): UdpPortKey,
+        sockets: Vec<OwnedFd>,
+        steering: Option<Steering>,
+    ) -> Arc<UdpPort> {
         let port = Arc::new(UdpPort {
             address,
             v6only,
             sockets,
             sessions: AtomicUsize::new(0),
             is_closing: AtomicBool::new(false),
+            steering,
         });
         self.0.push(Arc::downgrade(&port));
         port
@@ -175,22 +238,15 @@ pub(crate) fn try_bind_all(config: &ProcessSettings) -> Vec<(SocketAddr, io::Res
         .collect()
 }
 
-fn bind_all(
-    address: SocketAddr,
-    workers: usize,
-    options: BindOptions,
-    is_new: bool,
-) -> io::Result<Vec<OwnedFd>> {
-    let bind = |worker| bind_one(address, options, is_new && worker == 0);
-    let sockets: Vec<OwnedFd> = (0..workers).map(bind).collect::<io::Result<_>>()?;
-    for socket in &sockets {
+fn start_receiving(sockets: &[OwnedFd]) -> io::Result<()> {
+    for socket in sockets {
         datagrams::prepare(socket, BUFFER_BYTES);
         match SockRef::from(socket).detach_filter() {
             Err(error) if error.raw_os_error() != Some(libc::ENOENT) => return Err(error),
             _ => {}
         }
     }
-    Ok(sockets)
+    Ok(())
 }
 
 /// Binds one UDP socket. SO_REUSEADDR is not set, because it would let any other program take over
@@ -214,23 +270,11 @@ fn bind_one(address: SocketAddr, options: BindOptions, is_first: bool) -> io::Re
     Ok(socket.into())
 }
 
-/// Returns the index of the worker that receives a client's datagrams on a port set up by
-/// [`steer_by_client`].
-pub fn worker_of(client: SocketAddr, workers: usize) -> usize {
-    let last_bits = match client {
-        SocketAddr::V4(client) => client.ip().to_bits(),
-        SocketAddr::V6(client) => client.ip().to_bits() as u32,
-    };
-    (last_bits ^ u32::from(client.port())) as usize % workers
-}
-
-/// Makes the kernel distribute datagrams among a port's sockets as [`worker_of`] does. The kernel's
-/// default hash has a different secret on each machine, but an evacuated session must be given to
-/// the worker that will receive its datagrams.
-fn steer_by_client(sockets: &[OwnedFd]) -> io::Result<()> {
+/// Makes the kernel distribute datagrams among a port's sockets as [`Steering::worker_of`] does.
+fn steer(sockets: &[OwnedFd], steering: Steering) -> io::Result<Steering> {
     use libc::{
         BPF_A, BPF_ABS, BPF_ALU, BPF_B, BPF_H, BPF_IND, BPF_JEQ, BPF_JMP, BPF_LD, BPF_LDX,
-        BPF_MISC, BPF_MOD, BPF_MSH, BPF_RET, BPF_RSH, BPF_TAX, BPF_W, BPF_X, BPF_XOR,
+        BPF_MISC, BPF_MOD, BPF_MSH, BPF_MUL, BPF_RET, BPF_RSH, BPF_TAX, BPF_W, BPF_X, BPF_XOR,
     };
     let jump = |code: u32, k, jt| libc::sock_filter {
         code: code as u16,
@@ -239,6 +283,7 @@ fn steer_by_client(sockets: &[OwnedFd]) -> io::Result<()> {
         k,
     };
     let step = |code, k| jump(code, k, 0);
+    let (factor, shift) = steering.hash();
     let ip_header = libc::SKF_NET_OFF.cast_unsigned();
     let mut program = [
         step(BPF_LD | BPF_B | BPF_ABS, ip_header),
@@ -255,6 +300,8 @@ fn steer_by_client(sockets: &[OwnedFd]) -> io::Result<()> {
         step(BPF_MISC | BPF_TAX, 0),
         step(BPF_LD | BPF_W | BPF_ABS, ip_header + 20),
         step(BPF_ALU | BPF_XOR | BPF_X, 0),
+        step(BPF_ALU | BPF_MUL, factor),
+        step(BPF_ALU | BPF_RSH, shift),
         step(BPF_ALU | BPF_MOD, sockets.len() as u32),
         step(BPF_RET | BPF_A, 0),
     ];
@@ -267,5 +314,6 @@ fn steer_by_client(sockets: &[OwnedFd]) -> io::Result<()> {
         libc::SOL_SOCKET,
         libc::SO_ATTACH_REUSEPORT_CBPF,
         program,
-    )
+    )?;
+    Ok(steering)
 }

@@ -299,6 +299,11 @@ fn read_errors(
 
 /// Methods that open, change and close UDP listeners.
 impl Listeners {
+    /// Returns the open ports, including those that are not registered with the event loop yet.
+    pub(super) fn ports(&self) -> impl Iterator<Item = &Arc<UdpPort>> {
+        self.open.values().map(|it| &it.port).chain(&self.pending)
+    }
+
     /// Returns the time at which closing ports must next be checked, if there are any.
     pub fn next_deadline(&self) -> Option<Millis> {
         self.next_look

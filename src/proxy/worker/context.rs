@@ -11,6 +11,7 @@ use super::reactor::Reactor;
 use crate::net::address::Port;
 use crate::proxy::counters::{WorkerCells, WorkerCounters};
 use crate::proxy::generation::{LocalGeneration, ServiceView};
+use crate::proxy::lasting::Lister;
 use crate::proxy::shared::Shared;
 use crate::proxy::shares::Shares;
 use crate::proxy::sockets::datagrams::{Receiver, Sender};
@@ -35,6 +36,7 @@ pub struct Context {
     pub udp_sockets: udp::TargetSockets,
     pub client_ports: ClientPorts,
     pub absent_clients: udp::AbsentClients,
+    pub lister: Lister,
     pub cells: WorkerCells,
     pub buffers: Buffers,
     /// The time at which all sessions must next be re-evaluated, even if no configuration or status
@@ -74,6 +76,7 @@ impl Context {
             udp_sockets: udp::TargetSockets::default(),
             client_ports: ClientPorts::default(),
             absent_clients: udp::AbsentClients::default(),
+            lister: Lister::default(),
             cells: WorkerCells::new(index),
             buffers: Buffers {
                 bytes: vec![0; BUFFER_BYTES].into_boxed_slice(),

@@ -34,10 +34,12 @@ use mio::event::Event;
 use mio::{Events, Poll};
 
 use crate::net::channel::Incoming;
+use crate::util::clock::Millis;
 use crate::util::watched_loops::WatchedLoop;
 
 use super::accept::{LISTENERS_PER_TURN, Listeners};
 use super::generation::ServiceView;
+use super::lasting::{self, Record};
 use super::service::Service;
 use super::session::{AnySession, HandedSession, Queued};
 use super::shared::Shared;
@@ -139,6 +141,7 @@ impl Worker {
             self.udp_listeners.tend(&self.cx);
             self.cx.udp_sockets.close_unused(self.cx.now);
             self.sessions.tend(&mut self.cx);
+            lasting::tend(&self.sessions, &mut self.cx);
             if let Some(delay) = self.cx.buffers.coalescing.end_turn(waiting, self.cx.now)
                 && self.cx.reactor.ready_count() == 0
             {
@@ -160,6 +163,7 @@ impl Worker {
             self.udp_listeners.next_deadline(),
             self.cx.udp_sockets.next_deadline(),
             self.cx.next_review,
+            self.cx.lister.next_deadline(),
             self.cx.queue.next_look(),
         ];
         let waits = moments
@@ -323,6 +327,22 @@ impl Worker {
             AnySession::take_over(cx, id, handed, generation, udp_ports, attached)?;
         self.sessions.insert(session);
         Ok((id, queued))
+    }
+
+    /// Does this worker's part of [`View::continue_sessions`](super::View::continue_sessions).
+    pub(super) fn continue_sessions(
+        &mut self,
+        lost: &[Record],
+        age: Duration,
+        arrived: Millis,
+    ) -> u64 {
+        udp::continue_sessions(
+            &self.udp_listeners,
+            &mut self.sessions,
+            &mut self.cx,
+            lost,
+            (age, arrived),
+        )
     }
 
     /// Counts the sessions taken over from another process towards the current per-client and

@@ -46,6 +46,12 @@ impl Sessions {
         self.arena.get(id)
     }
 
+    /// Returns the session at the arena index `slot`, with its id.
+    pub fn at(&self, slot: u32) -> Option<(SessionId, &AnySession)> {
+        let id = self.arena.id_at(slot)?;
+        Some((id, self.get(id)?))
+    }
+
     /// Returns the sessions from the arena index `slot` on, with their ids.
     pub fn starting_at(&self, slot: u32) -> impl Iterator<Item = (SessionId, &AnySession)> {
         self.arena

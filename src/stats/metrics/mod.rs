@@ -108,6 +108,13 @@ impl Snapshot {
             node::KEYS_MISSING,
             &[(&[], &proxy.map_or(0, View::keys_missing))],
         );
+        text.write(
+            node::LOST_SESSIONS,
+            &[(
+                &[],
+                proxy.map_or(&Default::default(), |it| &it.lasting().recovered),
+            )],
+        );
         text.write(groups::SERVICES, &[(&[], &services)]);
         let failing = groups::failing(self, statistics);
         text.write(groups::FAILING, &[(&[], &failing)]);

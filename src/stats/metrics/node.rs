@@ -1,9 +1,11 @@
 //! Defines the node-wide metrics of the proxy, the stick table and the process.
 
+use std::sync::atomic::Ordering;
 use std::time::SystemTime;
 
 use super::Snapshot;
 use super::format::{MAX_SERIES, Metric, Series, counter, gauge};
+use crate::proxy::lasting::Recovered;
 use crate::proxy::{OTHER_PORT, PortTraffic};
 use crate::util::event_log::Timestamp;
 
@@ -252,4 +254,18 @@ pub(super) const KEYS_MISSING: &[Metric<u64>] = &[counter(
     "tcpffee_keys_missing_total",
     "Connections and UDP sessions whose first message had no key; their key is the address alone.",
     |&count, out| out.value(count),
+)];
+
+pub(super) const LOST_SESSIONS: &[Metric<Recovered>] = &[counter(
+    "tcpffee_lost_sessions_total",
+    "Sessions of a dead node or a crashed process that this process has handled, by action: TCP connections for which it has sent a reset to the client or the server, and UDP sessions that it continues.",
+    |counts, out| {
+        for (action, count) in [
+            ("reset_at_client", &counts.reset_at_client),
+            ("reset_at_server", &counts.reset_at_server),
+            ("continued", &counts.continued),
+        ] {
+            out.add(&[("action", action)], count.load(Ordering::Relaxed));
+        }
+    },
 )];

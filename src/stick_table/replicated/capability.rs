@@ -55,6 +55,8 @@ pub(crate) enum Capability {
     HashedStickIds,
     /// A stick is removed after a hang-up on its first connection (`Op::HungUp`).
     HangUps,
+    /// Nodes send each other their session lists, outside the log (`crate::recovery`).
+    SessionLists,
 }
 
 impl Capability {
@@ -76,7 +78,7 @@ impl Capability {
             | Self::Shares
             | Self::Imports
             | Self::HashedStickIds => 4,
-            Self::HangUps => 5,
+            Self::HangUps | Self::SessionLists => 5,
         }
     }
 

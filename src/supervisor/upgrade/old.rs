@@ -300,6 +300,7 @@ impl Supervisor {
         if let Err(error) = self.health.stop() {
             log::error!("{error}");
         }
+        self.recovery.hand_over();
         self.mode.hand_over();
         drop(self.path_lock);
         let released = FromOld::Released {

@@ -9,8 +9,8 @@ use crate::config::ProcessSettings;
 use crate::util::threads::{self, Reservation};
 
 /// The number of threads that the new process of an upgrade always starts after taking over the
-/// connections: the watchdog, and the scheduler of the health checks.
-const COMMON_THREADS: usize = 2;
+/// connections: the watchdog, the scheduler of the health checks, and those for the session list.
+const COMMON_THREADS: usize = 2 + crate::recovery::THREADS;
 /// The number of threads that a standalone node starts to save its stick table.
 const STANDALONE_THREADS: usize = 2;
 /// The number of file descriptors that the new process of an upgrade always needs after taking over

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use mio::event::Event;
 use rustix::io::Errno;
-use rustix::net::{RecvFlags, recv, sockopt};
+use rustix::net::{RecvFlags, getpeername, recv, sockopt};
 
 use super::{Session, Side, State, Step, Transport};
 use crate::config::canonical;
@@ -26,6 +26,7 @@ use crate::net::sys::{self, PeerState};
 use crate::proxy::End;
 use crate::proxy::decide::silence::PROBE_INTERVAL;
 use crate::proxy::generation::ServiceView;
+use crate::proxy::lasting::Record;
 use crate::proxy::sockets::connector::{self, Source, Started};
 use crate::proxy::sockets::direction::Direction;
 use crate::proxy::sockets::direction::Flow;
@@ -145,6 +146,12 @@ impl Session<Tcp> {
     pub fn evict(&mut self, cx: &mut Context) -> Step {
         let why = "max_connections is reached, and a service with fewer connections needs the room";
         Err(self.refuse_because(cx, End::QueueFull, &why))
+    }
+
+    pub(super) fn record(&self) -> Option<Record> {
+        // Ask the socket, because `client_address` may come from a PROXY protocol header.
+        let peer = getpeername(&self.transport.client.socket).ok()??;
+        self.record_from(canonical(peer.try_into().ok()?))
     }
 
     pub fn client_event(&mut self, cx: &mut Context, event: &Event) -> Step {

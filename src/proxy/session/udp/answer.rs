@@ -64,6 +64,7 @@ impl Session<Udp> {
             return self.reroute(cx).map(|()| false);
         }
         self.end_trial(cx, Phase::Established);
+        cx.lister.note_change(self.id, cx.now);
         self.transport.asked = None;
         self.update_guard(cx);
         Ok(true)

@@ -40,6 +40,9 @@ impl Session<Udp> {
             .is_some_and(|it| it.watched == Watch::Nothing)
         {
             self.begin_with_server(cx, upstream)?;
+            if !self.restore_exchange(cx)? {
+                return Ok(());
+            }
         } else {
             self.give_turn(cx); // the session kept its socket, which may hold an unread answer
         }

@@ -17,8 +17,7 @@ use crate::proxy::session::handover::{HandedClient, HandedTransport, Stage};
 use crate::proxy::session::{Session, Step};
 use crate::proxy::sockets::datagrams::{self, Datagram};
 use crate::proxy::sockets::direction::HandedDirection;
-use crate::proxy::sockets::outgoing_ports::overlap;
-use crate::proxy::sockets::udp_ports::{UdpPort, UdpPortKey, UdpPortsByKey};
+use crate::proxy::sockets::udp_ports::{UdpPortKey, UdpPortsByKey};
 use crate::proxy::udp::Tag;
 use crate::proxy::worker::Context;
 use crate::util::clock::Millis;
@@ -142,14 +141,9 @@ impl HandedUdpClient {
         // If no port matches exactly, accept one that overlaps. After an evacuation, this machine
         // may listen on a wildcard address where the other machine had a specific address, or the
         // reverse.
-        let covers = |port: &&Arc<UdpPort>| {
-            let has_family = port.address.is_ipv6() == self.local.is_ipv6()
-                || port.address.is_ipv6() && !port.v6only;
-            has_family && overlap(port.address, self.local)
-        };
         let port = ports
             .get(&self.port)
-            .or_else(|| ports.values().find(covers))
+            .or_else(|| ports.values().find(|it| it.covers(self.local)))
             .ok_or_else(|| invalid("a UDP session has no port"))?;
         let details = self.details.as_ref();
         let mut client = Box::new(Datagrams {

@@ -11,6 +11,7 @@ mod answer;
 mod calls; // tracks SIP dialogs, including calls that the server starts
 mod forward;
 mod handover; // copies the UDP state to the new process of an upgrade
+mod lost; // lists a session, and continues one that another process has lost
 mod queue; // holds datagrams until they can be sent to a target
 mod watch;
 
@@ -44,6 +45,7 @@ use crate::stick_table::route::{Assignment, StickTable};
 use crate::util::clock::Millis;
 
 pub use handover::HandedUdpClient;
+pub use lost::Reopened;
 
 /// The pauses before the retries of a session that has found no free local port. In each pause,
 /// another session is evicted to free a port. That takes longer if a busy worker has to do it.
@@ -89,6 +91,9 @@ pub struct Datagrams {
     /// The local port of the socket to the server. `None` if the socket was handed over from
     /// another process.
     local_port: Option<LocalPort>,
+    /// Whether the server had answered the lost session that this one continues. It is set only until
+    /// the reopened socket forwards, or is replaced.
+    was_answered: Option<bool>,
     /// The group that the session last requested to leave, and the time of that request.
     asked: Option<(StickId, Millis)>,
     /// The number of times that the current connect has found no free local port.
@@ -173,6 +178,7 @@ impl Datagrams {
             queue: queue::Queue::default(),
             server: Server::default(),
             local_port: None,
+            was_answered: None,
             asked: None,
             port_tries: 0,
             max_segment_to_client: u16::MAX,
@@ -384,7 +390,7 @@ impl Transport for Udp {
     ) -> Result<Started, Fault> {
         let in_use = cx.shared.udp.open();
         let (socket, port) = cx.udp_sockets.connect(address, source, in_use, cx.now)?;
-        self.local_port = Some(port);
+        (self.local_port, self.was_answered) = (Some(port), None);
         Ok(Started::Connected(socket))
     }
 

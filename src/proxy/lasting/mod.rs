@@ -1,0 +1,192 @@
+//! Lists the addresses of the sessions that have lasted a few seconds. `crate::recovery` saves the list and
+//! sends it to the other nodes.
+//!
+//! The list is divided into *pages*, each for a few neighbouring slots of one worker's arena. Readers ask
+//! for the pages that have changed since their last call, so a slow reader needs no queue.
+
+mod page; // the format of a page
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use super::View;
+use super::worker::arena::SessionId;
+use super::worker::{Context, Sessions};
+use crate::util::clock::Millis;
+use crate::util::locks::Lock;
+
+pub(crate) use page::{Ends, Page, Record};
+
+/// A session is listed once it has lasted this long.
+const MIN_AGE: Duration = Duration::from_secs(2);
+/// How long a worker collects the changes of a page before it publishes the page.
+const BATCH_TIME: Duration = Duration::from_millis(400);
+const PAGE_SLOTS: u32 = u32::BITS;
+/// The maximum number of pages that a worker updates in one turn of its event loop.
+const PAGES_PER_TURN: usize = 4;
+
+/// Pages by their number. In a set of changes, an empty page replaces one whose sessions have all ended.
+pub(crate) type Pages = BTreeMap<u64, Page>;
+
+/// The lasting sessions of all workers.
+#[derive(Debug, Default)]
+pub(crate) struct SessionList {
+    published: Mutex<Published>,
+    pub recovered: Recovered,
+}
+
+/// Counts what this process has done for the lost sessions of other processes.
+#[derive(Debug, Default)]
+pub(crate) struct Recovered {
+    pub reset_at_client: AtomicU64,
+    pub reset_at_server: AtomicU64,
+    pub continued: AtomicU64,
+}
+
+#[derive(Debug, Default)]
+struct Published {
+    /// The number of changes so far.
+    version: u64,
+    /// Each page, with the `version` of its latest change.
+    pages: BTreeMap<u64, (u64, Page)>,
+    bytes: usize,
+}
+
+impl SessionList {
+    /// Returns the pages that have changed since `version`, and advances `version`. With 0, returns all pages.
+    pub fn changes(&self, version: &mut u64) -> Pages {
+        let all = self.published.locked();
+        let since = std::mem::replace(version, all.version);
+        if since == all.version {
+            return Pages::new();
+        }
+        let changed = all.pages.iter().filter(|(_, (at, _))| *at > since);
+        changed
+            .map(|(&number, (_, page))| (number, page.clone()))
+            .collect()
+    }
+
+    /// Returns the total size of the pages, which is 0 if no session is listed.
+    pub fn bytes(&self) -> usize {
+        self.published.locked().bytes
+    }
+
+    fn page(&self, number: u64) -> Option<Page> {
+        Some(self.published.locked().pages.get(&number)?.1.clone())
+    }
+
+    pub fn publish(&self, number: u64, page: Page) {
+        let all = &mut *self.published.locked();
+        all.version += 1;
+        all.bytes += page.len();
+        all.bytes -= all
+            .pages
+            .insert(number, (all.version, page))
+            .map_or(0, |(_, old)| old.len());
+    }
+}
+
+impl View {
+    pub(crate) fn lasting(&self) -> &SessionList {
+        &self.shared.lasting
+    }
+
+    /// Lets the workers continue UDP sessions that were lost `age` ago, from their old source addresses and ports.
+    /// Sessions that the same clients have begun since `arrived` are replaced. Returns how many continue.
+    pub(crate) fn continue_sessions(&self, lost: &[Record], age: Duration, arrived: Millis) -> u64 {
+        let lost = Arc::<[Record]>::from(lost);
+        let calls = self.shared.workers.iter().map(|worker| {
+            let lost = Arc::clone(&lost);
+            worker.call(move |it| it.continue_sessions(&lost, age, arrived))
+        });
+        Vec::from_iter(calls)
+            .iter()
+            .filter_map(|it| it.recv().ok())
+            .sum()
+    }
+}
+
+/// Tracks which of one worker's pages may be outdated.
+#[derive(Debug, Default)]
+pub struct Lister {
+    pages: Vec<PageState>,
+    /// The pages to update, each with the time at which it is due.
+    queue: VecDeque<(u32, Millis)>,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct PageState {
+    /// One bit for each slot that has a record in the published page.
+    published: u32,
+    /// The bits of `published` whose records are still correct.
+    correct: u32,
+    is_queued: bool,
+}
+
+impl Lister {
+    /// Notes that a session has begun, got a server, or ended.
+    pub fn note_change(&mut self, id: SessionId, now: Millis) {
+        let number = id.index / PAGE_SLOTS;
+        if self.pages.len() <= number as usize {
+            self.pages.resize(number as usize + 1, PageState::default());
+        }
+        let page = &mut self.pages[number as usize];
+        page.correct &= !(1 << (id.index % PAGE_SLOTS));
+        if !std::mem::replace(&mut page.is_queued, true) {
+            self.queue.push_back((number, now + BATCH_TIME));
+        }
+    }
+
+    pub fn next_deadline(&self) -> Option<Millis> {
+        Some(self.queue.front()?.1)
+    }
+}
+
+/// Publishes some of the worker's pages that are due.
+pub(super) fn tend(sessions: &Sessions, cx: &mut Context) {
+    for _ in 0..PAGES_PER_TURN {
+        match cx.lister.queue.front() {
+            Some(&(number, due)) if due <= cx.now => {
+                cx.lister.queue.pop_front();
+                update(sessions, cx, number);
+            }
+            _ => return,
+        }
+    }
+}
+
+fn update(sessions: &Sessions, cx: &mut Context, number: u32) {
+    let state = &mut cx.lister.pages[number as usize];
+    state.is_queued = false;
+    let PageState {
+        published, correct, ..
+    } = *state;
+    let is_correct = |slot: u8| correct & 1 << slot != 0;
+    let mut records = Vec::new();
+    for slot in (0..PAGE_SLOTS as u8).filter(|&it| !is_correct(it)) {
+        match sessions.at(number * PAGE_SLOTS + u32::from(slot)) {
+            Some((id, it)) if cx.now < it.accepted() + MIN_AGE => cx.lister.note_change(id, cx.now),
+            Some((_, it)) => records.extend(it.record().map(|record| (slot, record))),
+            None => {}
+        }
+    }
+    if records.is_empty() && published == correct {
+        return;
+    }
+    let (list, key) = (
+        &cx.shared.lasting,
+        (cx.index as u64) << 32 | u64::from(number),
+    );
+    records.extend(
+        list.page(key)
+            .iter()
+            .flat_map(Page::records)
+            .filter(|it| is_correct(it.0)),
+    );
+    list.publish(key, Page::of(&records));
+    let state = &mut cx.lister.pages[number as usize];
+    state.published = records.iter().map(|it| 1 << it.0).sum();
+    state.correct = state.published;
+}

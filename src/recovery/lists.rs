@@ -1,0 +1,283 @@
+//! Holds the session lists of other processes, and decides when their sessions are lost: when this host
+//! gets their address, and no node that answers still has it. This module does no I/O.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::time::Duration;
+
+use tcpffee_raft::ids::NodeId;
+
+use super::Update;
+use super::addresses::OwnAddresses;
+use crate::config::Protocol;
+use crate::proxy::lasting::{Page, Pages, Record};
+use crate::util::clock::Millis;
+
+/// A node that had an address counts as dead after this silence. UDP waits less: continuing a session
+/// sends nothing, and each datagram before that reaches the server from a wrong port.
+const DEAD_AFTER: Duration = Duration::from_secs(1);
+const DEAD_FOR_UDP_AFTER: Duration = Duration::from_millis(250);
+/// How long after its arrival an address counts as new, not counting the time of an evacuation.
+const NEW_FOR: Duration = Duration::from_secs(10);
+/// How long a list is kept after its last update.
+const KEPT_FOR: Duration = Duration::from_secs(600);
+/// The maximum number of lists in [`Lists::orphans`]. The oldest is dropped first.
+const MAX_ORPHANS: usize = 16;
+/// The size limit of one list, enough for ten million sessions. Further pages are dropped.
+pub(super) const MAX_LIST_BYTES: usize = 256 << 20;
+/// The memory that a page needs in addition to its records.
+const PAGE_OVERHEAD: usize = 64;
+
+#[derive(Default)]
+pub(super) struct Lists {
+    own: OwnAddresses,
+    /// Whether `own` has been read. The addresses of the first reading have not newly arrived.
+    knows_own: bool,
+    arrivals: BTreeMap<IpAddr, Arrival>,
+    peers: BTreeMap<NodeId, List>,
+    /// The lists whose owners no longer have the addresses: that of the previous process, and each
+    /// peer's list as it was when an address left that peer.
+    orphans: Vec<List>,
+}
+
+#[derive(Clone, Default)]
+struct List {
+    /// `None` for the previous process of this node.
+    node: Option<NodeId>,
+    /// The addresses for which the list may be used.
+    addresses: BTreeSet<IpAddr>,
+    pages: Pages,
+    bytes: usize,
+    updated: Millis,
+    /// The age that the list already had at the time `updated`.
+    age: Duration,
+    is_moving: bool,
+    /// The number of the link on which the peer sends its updates.
+    link: u64,
+}
+
+struct Arrival {
+    at: Millis,
+    until: Millis,
+    is_udp_done: bool,
+}
+
+/// The sessions of one protocol that another process has lost at an address which this host has now.
+pub(super) struct Loss {
+    pub address: IpAddr,
+    pub protocol: Protocol,
+    /// The node that had the sessions, or `None` for the previous process of this node.
+    pub node: Option<NodeId>,
+    pub age: Duration,
+    /// The time at which this host got the address.
+    pub arrived: Millis,
+    pages: Pages,
+}
+
+impl Loss {
+    pub fn records(&self) -> impl Iterator<Item = Record> {
+        let is_udp = self.protocol == Protocol::Udp;
+        records(&self.pages)
+            .filter(move |it| it.is_udp == is_udp && it.own_addresses().contains(&self.address))
+    }
+}
+
+fn records(pages: &Pages) -> impl Iterator<Item = Record> {
+    pages.values().flat_map(Page::records).map(|it| it.1)
+}
+
+impl Arrival {
+    fn at(now: Millis) -> Arrival {
+        Arrival {
+            at: now,
+            until: now + NEW_FOR,
+            is_udp_done: false,
+        }
+    }
+}
+
+impl List {
+    fn replace_page(&mut self, number: u64, page: Page) {
+        self.bytes -= self
+            .pages
+            .remove(&number)
+            .map_or(0, |it| it.len() + PAGE_OVERHEAD);
+        if page.len() > 0 && self.bytes < MAX_LIST_BYTES {
+            self.bytes += page.len() + PAGE_OVERHEAD;
+            self.pages.insert(number, page);
+        }
+    }
+}
+
+impl Lists {
+    pub fn own(&self) -> &OwnAddresses {
+        &self.own
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.peers.is_empty() && self.orphans.is_empty()
+    }
+
+    pub fn has_arrivals(&self) -> bool {
+        !self.arrivals.is_empty()
+    }
+
+    /// Returns whether this host has `address`, and no peer has reported it since its sessions were lost.
+    pub fn is_only_here(&self, address: IpAddr) -> bool {
+        self.own.has(address)
+            && !self
+                .peers
+                .values()
+                .any(|it| it.addresses.contains(&address))
+    }
+
+    pub fn set_own(&mut self, own: OwnAddresses, now: Millis) {
+        if std::mem::replace(&mut self.knows_own, true) {
+            let new = own.all.difference(&self.own.all);
+            self.arrivals.extend(new.map(|&ip| (ip, Arrival::at(now))));
+        }
+        self.arrivals.retain(|&ip, _| own.has(ip));
+        self.own = own;
+    }
+
+    /// Adds the list of this node's previous process, before any list of a peer.
+    pub fn add_saved(&mut self, pages: Pages, age: Duration, now: Millis) {
+        let mut addresses = BTreeSet::new();
+        addresses.extend(records(&pages).flat_map(|it| it.own_addresses()));
+        let here = addresses.iter().filter(|&&ip| self.own.has(ip));
+        self.arrivals.extend(here.map(|&ip| (ip, Arrival::at(now))));
+        self.orphans.push(List {
+            addresses,
+            pages,
+            updated: now,
+            age,
+            ..List::default()
+        });
+    }
+
+    /// Applies a peer's update. Each `link` begins with the whole list, and has a higher number than earlier
+    /// links. Returns false if a newer link has replaced this one.
+    pub fn update(&mut self, link: u64, update: &Update, pages: Pages, now: Millis) -> bool {
+        let node = NodeId(update.from);
+        if self.peers.get(&node).is_some_and(|it| it.link > link) {
+            return false;
+        }
+        let mut list = self.peers.remove(&node).unwrap_or_default();
+        // An address that this peer has makes the lists of its former owners obsolete.
+        let dead = self
+            .peers
+            .values_mut()
+            .filter(|it| it.updated + DEAD_AFTER <= now);
+        for other in dead.chain(&mut self.orphans) {
+            other.addresses.retain(|it| !update.addresses.contains(it));
+        }
+        // Keep a copy for the addresses that have left the peer. The peer may soon close those sessions,
+        // but can no longer tell their clients.
+        let addresses = &list.addresses - &update.addresses;
+        if !addresses.is_empty() && !list.pages.is_empty() {
+            self.orphans.truncate(MAX_ORPHANS - 1);
+            self.orphans.insert(
+                0,
+                List {
+                    addresses,
+                    ..list.clone()
+                },
+            );
+        }
+        if list.link != link {
+            list = List {
+                node: Some(node),
+                link,
+                ..List::default()
+            };
+        }
+        list.addresses.clone_from(&update.addresses);
+        (list.updated, list.is_moving) = (now, update.is_moving);
+        pages
+            .into_iter()
+            .for_each(|(number, page)| list.replace_page(number, page));
+        self.peers.insert(node, list);
+        true
+    }
+
+    /// Makes sure that no present list is used for `addresses`.
+    pub fn forget(&mut self, addresses: &[IpAddr]) {
+        self.arrivals.retain(|ip, _| !addresses.contains(ip));
+        for list in self.peers.values_mut().chain(&mut self.orphans) {
+            list.addresses.retain(|ip| !addresses.contains(ip));
+        }
+    }
+
+    /// Returns the sessions that are now known to be lost, each only once. `is_moving` means that this node
+    /// takes part in an evacuation.
+    pub fn take_losses(&mut self, is_moving: bool, now: Millis) -> Vec<Loss> {
+        self.drop_outdated(now);
+        // Wait for the end of an evacuation. If it fails, the address returns to the living sessions.
+        if is_moving
+            || self
+                .peers
+                .values()
+                .any(|it| it.is_moving && now < it.updated + DEAD_AFTER)
+        {
+            self.arrivals
+                .values_mut()
+                .for_each(|it| it.until = now + NEW_FOR);
+            return Vec::new();
+        }
+        let mut losses = Vec::new();
+        for (address, mut arrival) in std::mem::take(&mut self.arrivals) {
+            let holders = self
+                .peers
+                .values()
+                .filter(|it| it.addresses.contains(&address));
+            let last_heard = holders.map(|it| it.updated).max();
+            // A peer that still had the address after its arrival here must give it up itself.
+            let is_free =
+                |silence| last_heard.is_none_or(|at| at <= arrival.at && at + silence <= now);
+            if is_free(DEAD_FOR_UDP_AFTER) && !std::mem::replace(&mut arrival.is_udp_done, true) {
+                losses.extend(self.losses(address, Protocol::Udp, arrival.at, now));
+            }
+            if is_free(DEAD_AFTER) {
+                losses.extend(self.losses(address, Protocol::Tcp, arrival.at, now));
+                self.forget(&[address]);
+            } else {
+                self.arrivals.insert(address, arrival);
+            }
+        }
+        losses
+    }
+
+    fn losses(
+        &self,
+        address: IpAddr,
+        protocol: Protocol,
+        arrived: Millis,
+        now: Millis,
+    ) -> impl Iterator<Item = Loss> {
+        let is_anycast = self.own.anycast.contains(&address);
+        let lists = self.peers.values().chain(&self.orphans);
+        lists
+            .filter(move |it| it.addresses.contains(&address) && !(is_anycast && it.node.is_some()))
+            .map(move |it| Loss {
+                address,
+                protocol,
+                node: it.node,
+                age: it.age + now.since(it.updated),
+                arrived,
+                pages: it.pages.clone(),
+            })
+    }
+
+    fn drop_outdated(&mut self, now: Millis) {
+        self.arrivals.retain(|_, it| now < it.until);
+        self.peers.retain(|_, it| now < it.updated + KEPT_FOR);
+        self.orphans.retain_mut(|it| {
+            it.addresses
+                .retain(|ip| !self.own.has(*ip) || self.arrivals.contains_key(ip));
+            !it.addresses.is_empty() && now < it.updated + KEPT_FOR
+        });
+    }
+}

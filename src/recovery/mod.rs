@@ -1,0 +1,245 @@
+//! Ends the TCP connections and continues the UDP sessions that a crash or a power loss has left behind.
+//!
+//! ```text
+//!  workers ─▶ session list ─┬─▶ file ──── next start ───┐            ┌─▶ TCP: resets at both ends
+//!                           └─▶ other nodes ────────────┴─▶ `Lists` ─┤
+//!                                  an address arrives ─────────▲     └─▶ UDP: workers reopen the sockets
+//! ```
+//!
+//! All of this is done by best effort, in threads of its own. No client waits for it.
+
+mod addresses; // follows the addresses of this host
+mod file; // saves the session list, and reads that of the previous process
+mod lists; // decides which listed sessions are lost
+mod peers; // exchanges session lists with the other nodes
+mod resets; // makes clients and servers drop lost TCP connections
+
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, OnceLock};
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use crate::cluster::ClusterView;
+use crate::config::Protocol;
+use crate::proxy::View;
+use crate::util::clock::Clock;
+use crate::util::locks::Lock;
+use crate::util::{counted, threads, wait_until};
+
+use addresses::Changes;
+pub(crate) use file::path_beside;
+use lists::{Lists, Loss};
+pub(crate) use peers::Update;
+use resets::Resets;
+
+/// The threads that [`Recovery::start`] needs, apart from two for each peer.
+pub(crate) const THREADS: usize = 2;
+/// The pause between two steps while lost sessions are handled, and otherwise.
+const BUSY_POLL: Duration = Duration::from_millis(5);
+const IDLE_POLL: Duration = Duration::from_millis(500);
+/// The number of UDP sessions that the workers continue at a time. They relay nothing meanwhile.
+const CONTINUED_AT_ONCE: usize = 256;
+/// How long a process that ends waits for the session file's thread.
+const STOP_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Keeps this node's session list safe, and acts on the lists of processes that have lost their sessions.
+pub(crate) struct Recovery {
+    proxy: View,
+    cluster: Option<ClusterView>,
+    clock: Clock,
+    path: PathBuf,
+    lists: Mutex<Lists>,
+    resets: Mutex<Resets>,
+    /// Returns whether this node takes part in an evacuation.
+    is_moving: OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
+    saver: OnceLock<JoinHandle<()>>,
+    is_stopped: AtomicBool,
+}
+
+impl Recovery {
+    /// Prepares the recovery. `table` is the path of the stick table's file.
+    pub fn new(proxy: View, cluster: Option<ClusterView>, table: &Path) -> Arc<Recovery> {
+        Arc::new(Recovery {
+            proxy,
+            cluster,
+            clock: Clock::start(),
+            path: path_beside(table),
+            lists: Mutex::default(),
+            resets: Mutex::default(),
+            is_moving: OnceLock::new(),
+            saver: OnceLock::new(),
+            is_stopped: AtomicBool::new(false),
+        })
+    }
+
+    /// Acts on the list of a previous process that has crashed. Call this before the workers receive
+    /// datagrams, and never in an upgrade.
+    pub fn restore(&self) {
+        if let Some((pages, age)) = file::read(&self.path) {
+            self.read_addresses();
+            self.lists.locked().add_saved(pages, age, self.clock.now());
+            self.step();
+        }
+    }
+
+    /// Starts the threads. `is_moving` returns whether this node takes part in an evacuation.
+    pub fn start(
+        self: &Arc<Self>,
+        is_upgrade: bool,
+        is_moving: impl Fn() -> bool + Send + Sync + 'static,
+    ) {
+        if self.proxy.in_force().config.is_witness {
+            return;
+        }
+        self.is_moving.get_or_init(|| Box::new(is_moving));
+        let spawn = |name, body: Box<dyn FnOnce(Arc<Recovery>) + Send>| {
+            let this = Arc::clone(self);
+            let thread = threads::spawn(name, move || body(this));
+            thread
+                .inspect_err(|error| log::error!("cannot start the thread {name}: {error}"))
+                .ok()
+        };
+        if let Some(saver) = spawn(
+            "session-saver",
+            Box::new(move |it| it.keep_saving(is_upgrade)),
+        ) {
+            self.saver.get_or_init(|| saver);
+        }
+        if self.has_work() {
+            let changes = Changes::subscribe();
+            self.read_addresses();
+            spawn("recovery", Box::new(move |it| it.watch(&changes)));
+        }
+    }
+
+    /// Notes that the sessions at `addresses` have arrived alive, in an evacuation.
+    pub fn note_taken_over(&self, addresses: &[IpAddr]) {
+        self.read_addresses();
+        self.lists.locked().forget(addresses);
+    }
+
+    /// Stops saving and sending the list, because the new process of an upgrade has the sessions.
+    pub fn hand_over(&self) {
+        self.is_stopped.store(true, Ordering::SeqCst);
+        if let Some(saver) = self.saver.get() {
+            saver.thread().unpark();
+            wait_until(STOP_TIMEOUT, || saver.is_finished());
+        }
+    }
+
+    /// Removes the saved list, because all sessions have ended.
+    pub fn stop(&self) {
+        self.hand_over();
+        // Ignore the result: resets for connections that have ended do no harm.
+        let _ = std::fs::remove_file(&self.path);
+    }
+
+    fn runs(&self) -> bool {
+        !self.is_stopped.load(Ordering::SeqCst)
+    }
+
+    fn is_moving(&self) -> bool {
+        self.is_moving.get().is_some_and(|it| it())
+    }
+
+    fn has_work(&self) -> bool {
+        self.cluster.is_some()
+            || !self.resets.locked().is_empty()
+            || !self.lists.locked().is_empty()
+    }
+
+    fn keep_saving(&self, is_upgrade: bool) {
+        let mut saver = file::Saver::new(&self.path, is_upgrade);
+        loop {
+            std::thread::park_timeout(file::INTERVAL);
+            if !self.runs() {
+                return;
+            }
+            saver.save(self.proxy.lasting());
+        }
+    }
+
+    fn watch(self: Arc<Self>, changes: &Changes) {
+        let (mut senders, mut is_outdated) = (peers::Senders::default(), false);
+        while self.runs() && self.has_work() {
+            senders.start_missing(&self);
+            let is_busy = self.lists.locked().has_arrivals() | !self.resets.locked().is_empty();
+            if changes.wait(if is_busy { BUSY_POLL } else { IDLE_POLL }) || is_outdated {
+                is_outdated = !self.read_addresses();
+            }
+            self.step();
+        }
+    }
+
+    /// Updates the host's addresses in `lists`. Returns false if they cannot be read.
+    fn read_addresses(&self) -> bool {
+        // Read under the lock, so that an older result cannot replace a newer one.
+        let mut lists = self.lists.locked();
+        addresses::read()
+            .map(|own| lists.set_own(own, self.clock.now()))
+            .is_ok()
+    }
+
+    fn step(&self) {
+        let losses = self
+            .lists
+            .locked()
+            .take_losses(self.is_moving(), self.clock.now());
+        losses.iter().for_each(|it| self.recover(it));
+        let mut resets = self.resets.locked();
+        resets.retain(|address| self.lists.locked().is_only_here(address));
+        resets.send_due(self.clock.now(), &self.proxy.lasting().recovered);
+    }
+
+    fn recover(&self, loss: &Loss) {
+        let (own, address) = (self.lists.locked().own().clone(), loss.address);
+        let owner = self.cluster.as_ref().zip(loss.node);
+        let owner = owner.map_or_else(
+            || "the previous process".to_owned(),
+            |(it, node)| it.name(node),
+        );
+        let may_be_transparent = self
+            .proxy
+            .in_force()
+            .config
+            .groups
+            .iter()
+            .any(|it| it.transparent);
+        let records = loss.records().map(|mut it| {
+            it.server
+                .take_if(|_| it.is_transparent && !may_be_transparent);
+            it
+        });
+        if loss.protocol == Protocol::Tcp {
+            let [clients, servers] =
+                self.resets
+                    .locked()
+                    .add(loss, records, &own, self.clock.now());
+            if clients + servers > 0 {
+                log::info!(
+                    "resetting the TCP connections that {owner} has lost at {address}: {clients} with clients, {servers} with servers"
+                );
+            }
+            return;
+        }
+        let lost =
+            Vec::from_iter(records.filter(|it| it.own_addresses().iter().all(|&ip| own.has(ip))));
+        let batches = lost.chunks(CONTINUED_AT_ONCE);
+        let count = batches
+            .map(|it| self.proxy.continue_sessions(it, loss.age, loss.arrived))
+            .sum();
+        if count > 0 {
+            self.proxy
+                .lasting()
+                .recovered
+                .continued
+                .fetch_add(count, Ordering::Relaxed);
+            log::info!(
+                "continuing {} that {owner} has lost at {address}",
+                counted(count, "UDP session")
+            );
+        }
+    }
+}

@@ -1,0 +1,211 @@
+//! Makes clients and servers drop the TCP connections that another process has lost.
+//!
+//! This host sends a SYN with the addresses and ports of a lost connection. The peer answers with an ACK,
+//! and this host's kernel answers that with a valid reset (RFC 9293, section 3.5.1). If this host has a
+//! connection with those addresses and ports, the kernel refuses to send the SYN.
+
+use std::net::IpAddr;
+use std::os::fd::OwnedFd;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use rustix::io::Errno;
+use rustix::net::{SocketFlags, SocketType, sockopt};
+
+use super::addresses::OwnAddresses;
+use super::lists::Loss;
+use crate::config::canonical;
+use crate::net::address::family;
+use crate::net::sys;
+use crate::proxy::lasting::{Ends, Record, Recovered};
+use crate::proxy::sockets::{outgoing_ports, source_port};
+use crate::util::clock::Millis;
+
+/// The pauses between the rounds of SYNs. ARP caches may be stale at first, and Linux answers only one
+/// such SYN in 0.5 s.
+const PAUSES_MS: &[u64] = &[600, 700, 1_700, 4_000];
+/// The pauses after a start, when a switch may block the host's port for half a minute.
+const PAUSES_AFTER_START_MS: &[u64] = &[600, 700, 1_700, 4_000, 8_000, 20_000];
+/// At most `BATCH` connections are handled in each `BATCH_TIME`.
+const BATCH: usize = 200;
+const BATCH_TIME: Duration = Duration::from_millis(10);
+
+/// The lost connections that are still to be reset.
+#[derive(Default)]
+pub(super) struct Resets {
+    jobs: Vec<Job>,
+    next_batch: Millis,
+}
+
+/// The lost connections of one address.
+struct Job {
+    address: IpAddr,
+    connections: Vec<Connection>,
+    pauses_ms: &'static [u64],
+    round: usize,
+    /// The time at which the round begins.
+    due: Millis,
+    /// The number of connections that the round has handled.
+    done: usize,
+}
+
+struct Connection {
+    ends: Ends,
+    kind: Kind,
+    is_counted: bool,
+}
+
+/// The kinds of lost connections, in the order of their resets. Servers come first, so that seats and
+/// locks are free when the clients return.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Kind {
+    Server,
+    TransparentServer,
+    LocalClient,
+    Client,
+}
+
+impl Kind {
+    fn is_client(self) -> bool {
+        matches!(self, Kind::LocalClient | Kind::Client)
+    }
+}
+
+impl Resets {
+    pub fn is_empty(&self) -> bool {
+        self.jobs.is_empty()
+    }
+
+    /// Schedules the resets of those connections in `records` that belong to the address of `loss`. Returns
+    /// the number of connections with clients, and with servers.
+    pub fn add(
+        &mut self,
+        loss: &Loss,
+        records: impl Iterator<Item = Record>,
+        own: &OwnAddresses,
+        now: Millis,
+    ) -> [usize; 2] {
+        let mut connections = Vec::new();
+        for record in records {
+            let client = if own.has(record.client.peer.ip()) {
+                Kind::LocalClient
+            } else {
+                Kind::Client
+            };
+            let server = if record.is_transparent {
+                Kind::TransparentServer
+            } else {
+                Kind::Server
+            };
+            let sides = [(Some(record.client), client), (record.server, server)];
+            for ((ends, kind), address) in sides.into_iter().zip(record.own_addresses()) {
+                let ends = ends.filter(|_| address == loss.address);
+                connections.extend(ends.map(|ends| Connection {
+                    ends,
+                    kind,
+                    is_counted: false,
+                }));
+            }
+        }
+        connections.sort_by_key(|it| it.kind);
+        let servers = connections.partition_point(|it| !it.kind.is_client());
+        let counts = [connections.len() - servers, servers];
+        let pauses_ms = loss.node.map_or(PAUSES_AFTER_START_MS, |_| PAUSES_MS);
+        if !connections.is_empty() {
+            self.jobs.push(Job {
+                address: loss.address,
+                connections,
+                pauses_ms,
+                round: 0,
+                due: now,
+                done: 0,
+            });
+        }
+        counts
+    }
+
+    /// Cancels the resets at the addresses for which `may_send` is false.
+    pub fn retain(&mut self, may_send: impl Fn(IpAddr) -> bool) {
+        self.jobs.retain(|it| may_send(it.address));
+    }
+
+    /// Sends one batch, if one is due.
+    pub fn send_due(&mut self, now: Millis, counts: &Recovered) {
+        let due = self
+            .jobs
+            .iter_mut()
+            .filter(|it| it.due.max(self.next_batch) <= now);
+        let Some(job) = due.min_by_key(|it| (it.round, it.connections[it.done].kind)) else {
+            return;
+        };
+        self.next_batch = now + BATCH_TIME;
+        for connection in job.connections[job.done..].iter_mut().take(BATCH) {
+            job.done += 1;
+            if connection.reset(job.round).is_ok()
+                && !std::mem::replace(&mut connection.is_counted, true)
+            {
+                let count = if connection.kind.is_client() {
+                    &counts.reset_at_client
+                } else {
+                    &counts.reset_at_server
+                };
+                count.fetch_add(1, Ordering::Relaxed);
+            }
+        }
+        if job.done == job.connections.len() {
+            job.due = job.due + Duration::from_millis(*job.pauses_ms.get(job.round).unwrap_or(&0));
+            (job.round, job.done) = (job.round + 1, 0);
+        }
+        self.jobs.retain(|it| it.round <= it.pauses_ms.len());
+    }
+}
+
+impl Connection {
+    fn reset(&self, round: usize) -> Result<(), Errno> {
+        let socket = send_syn(self.ends, self.kind == Kind::TransparentServer)?;
+        // A stateful firewall before a client drops a SYN from the server's side, but passes a SYN-ACK.
+        // To make the socket send one, give it a SYN from the client's address, within this host
+        // (simultaneous open). For IPv4, that needs CAP_NET_ADMIN or CAP_NET_RAW.
+        let reverse = Ends {
+            local: self.ends.peer,
+            peer: self.ends.local,
+        };
+        if self.kind == Kind::Client && round % 2 == 1 && send_syn(reverse, true).is_ok() {
+            drop(socket);
+            // Send another SYN, so that this host's own firewall expects the client's answer.
+            send_syn(self.ends, false)?;
+        }
+        Ok(())
+    }
+}
+
+/// Starts a connect between `ends`. `is_foreign` allows a local address that this host does not have.
+fn send_syn(ends: Ends, is_foreign: bool) -> Result<OwnedFd, Errno> {
+    let [local, peer] = [ends.local, ends.peer].map(canonical);
+    let flags = SocketFlags::NONBLOCK | SocketFlags::CLOEXEC;
+    let socket = rustix::net::socket_with(family(local.ip()), SocketType::STREAM, flags, None)?;
+    // Withhold the handshake's last ACK, and close with a reset. So a server that no longer has the old
+    // connection sees no new one.
+    sockopt::set_tcp_quickack(&socket, false)?;
+    sockopt::set_socket_linger(&socket, Some(Duration::ZERO))?;
+    sockopt::set_socket_reuseaddr(&socket, true)?;
+    // Share the port with its listener from the start. Otherwise the kernel compares the socket with
+    // all connections of that listener.
+    sockopt::set_socket_reuseport(&socket, true)?;
+    if is_foreign && sys::set_transparent(&socket, local.is_ipv6(), true).is_err() {
+        sockopt::set_ipv6_freebind(&socket, true)?;
+    }
+    match rustix::net::bind(&socket, &local) {
+        // A new connection to another server may have got the same local port.
+        Err(Errno::ADDRINUSE)
+            if outgoing_ports::range().is_some_and(|it| it.contains(&local.port())) =>
+        {
+            source_port::bind_shared(&socket, local)?
+        }
+        bound => bound?,
+    }
+    match rustix::net::connect(&socket, &peer) {
+        Ok(()) | Err(Errno::INPROGRESS) => Ok(socket),
+        Err(error) => Err(error),
+    }
+}
