@@ -16,6 +16,7 @@ mod new_clients;
 mod operators;
 mod outages;
 mod package;
+mod power_loss;
 mod proxy;
 mod real;
 mod released;

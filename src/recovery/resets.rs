@@ -5,7 +5,6 @@
 //! connection with those addresses and ports, the kernel refuses to send the SYN.
 
 use std::net::IpAddr;
-use std::os::fd::OwnedFd;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -162,25 +161,32 @@ impl Resets {
 
 impl Connection {
     fn reset(&self, round: usize) -> Result<(), Errno> {
-        let socket = send_syn(self.ends, self.kind == Kind::TransparentServer)?;
-        // A stateful firewall before a client drops a SYN from the server's side, but passes a SYN-ACK.
-        // To make the socket send one, give it a SYN from the client's address, within this host
-        // (simultaneous open). For IPv4, that needs CAP_NET_ADMIN or CAP_NET_RAW.
-        let reverse = Ends {
-            local: self.ends.peer,
-            peer: self.ends.local,
-        };
-        if self.kind == Kind::Client && round % 2 == 1 && send_syn(reverse, true).is_ok() {
-            drop(socket);
-            // Send another SYN, so that this host's own firewall expects the client's answer.
-            send_syn(self.ends, false)?;
+        send_syn(self.ends, self.kind == Kind::TransparentServer)?;
+        if self.kind == Kind::Client && round % 2 == 1 {
+            // Ignore the result: for IPv4, this step needs CAP_NET_ADMIN or CAP_NET_RAW.
+            let _ = send_syn_ack(self.ends);
         }
         Ok(())
     }
 }
 
-/// Starts a connect between `ends`. `is_foreign` allows a local address that this host does not have.
-fn send_syn(ends: Ends, is_foreign: bool) -> Result<OwnedFd, Errno> {
+/// Makes this host's listener send a SYN-ACK to a client, which answers as it would to a SYN. A stateful
+/// firewall before the client drops a SYN from the server's side, but passes a SYN-ACK.
+fn send_syn_ack(ends: Ends) -> Result<(), Errno> {
+    // Give the listener two SYNs from the client's address. They do not leave this host. The second SYN
+    // cancels the handshake that the first has begun.
+    let reverse = Ends {
+        local: ends.peer,
+        peer: ends.local,
+    };
+    send_syn(reverse, true)?;
+    send_syn(reverse, true)?;
+    // Send a SYN too, so that this host's own firewall expects the client's answer.
+    send_syn(ends, false)
+}
+
+/// Starts a connect between `ends`, and abandons it at once. `is_foreign` allows a local address that this host does not have.
+fn send_syn(ends: Ends, is_foreign: bool) -> Result<(), Errno> {
     let [local, peer] = [ends.local, ends.peer].map(canonical);
     let flags = SocketFlags::NONBLOCK | SocketFlags::CLOEXEC;
     let socket = rustix::net::socket_with(family(local.ip()), SocketType::STREAM, flags, None)?;
@@ -205,7 +211,7 @@ fn send_syn(ends: Ends, is_foreign: bool) -> Result<OwnedFd, Errno> {
         bound => bound?,
     }
     match rustix::net::connect(&socket, &peer) {
-        Ok(()) | Err(Errno::INPROGRESS) => Ok(socket),
+        Ok(()) | Err(Errno::INPROGRESS) => Ok(()),
         Err(error) => Err(error),
     }
 }

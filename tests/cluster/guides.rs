@@ -83,10 +83,19 @@ impl Program {
     }
 
     /// Starts a command on a host. Its output, standard output and error, is the log.
-    pub fn start(name: &'static str, host: &Host, mut command: Command) -> Program {
+    pub fn start(name: &'static str, host: &Host, command: Command) -> Program {
+        Program::start_with_input(name, host, command, Stdio::null())
+    }
+
+    pub fn start_with_input(
+        name: &'static str,
+        host: &Host,
+        mut command: Command,
+        input: Stdio,
+    ) -> Program {
         let (reader, writer) = std::io::pipe().unwrap();
         let child = host.run(move || {
-            command.stdin(Stdio::null());
+            command.stdin(input);
             command.stdout(writer.try_clone().unwrap()).stderr(writer);
             command.spawn().unwrap()
         });

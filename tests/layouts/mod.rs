@@ -89,13 +89,29 @@ impl Site {
 
     /// Lets the clients ask at `PORT` one after the other, and joins the results.
     pub fn ask_all(&self, clients: std::ops::Range<u32>) -> String {
-        clients.map(|it| self.ask(it, PORT)).collect()
+        let sticks = |node| self.cluster.node(node).entries();
+        let ask = |client| {
+            // A follower serves a client a moment before its own copy of the table counts the stick.
+            eventually("node 1 counts all sticks", || {
+                self.peers.iter().skip(1).all(|&it| sticks(it) == sticks(1))
+            });
+            self.ask(client, PORT)
+        };
+        clients.map(ask).collect()
     }
 
     pub fn page(&self, path: &str) -> serde_json::Value {
-        api::get(self.cluster.node(1).host(), 1, &format!("/api/v1/{path}"))
-            .unwrap()
-            .1
+        self.page_of(1, path)
+    }
+
+    pub fn page_of(&self, node: usize, path: &str) -> serde_json::Value {
+        api::get(
+            self.cluster.node(node).host(),
+            node,
+            &format!("/api/v1/{path}"),
+        )
+        .unwrap()
+        .1
     }
 
     pub fn command(&self, line: &str) -> String {

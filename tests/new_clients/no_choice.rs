@@ -16,6 +16,13 @@ const GROUPS: &str = "ports = 5290\ngroups.0.portmap = '$0'\ngroups.1.portmap = 
 
 /// Starts the server of a group, which must stay out although its check passes several times.
 fn expect_to_stay_out(site: &Site, group: usize) {
+    // The votes of some nodes take a group out, so the other nodes' checks may not have fallen yet.
+    eventually("the check has fallen on all nodes", || {
+        site.peers.iter().all(|&node| {
+            let target = &site.page_of(node, "healthchecks")[group]["targets"][0];
+            target["last_result"] != "passed" && target["streak"].as_u64() >= Some(2)
+        })
+    });
     let _server = site.server(group as u32, &[PORT], greet);
     eventually("the check passes", || {
         let target = &site.page("healthchecks")[group]["targets"][0];

@@ -16,6 +16,7 @@ mod control;
 mod failed_servers;
 mod first_checks;
 mod harness;
+mod header_ports;
 mod health_commands;
 mod health_faults;
 mod health_restarts;

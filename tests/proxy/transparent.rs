@@ -48,7 +48,7 @@ fn seen(backend: &Backend) -> Vec<IpAddr> {
 
 #[test]
 #[ignore = "needs root"]
-fn the_server_sees_the_clients_address_and_a_port_chosen_by_the_kernel() {
+fn the_server_sees_the_clients_address() {
     require_capability();
     let fleet = Fleet::new(1);
     let proxy = Proxy::start(&transparent(&fleet));

@@ -541,3 +541,9 @@ fn a_window_is_changed_only_where_the_kernel_would_refuse_it() {
         [u32::MAX, 5, 7, 0, u32::MAX - 9]
     );
 }
+
+#[test]
+fn an_odd_timestamp_of_an_old_kernel_does_not_select_microseconds() {
+    assert_eq!([6, 7].map(|it| with_unit(it, false)), [6, 6]);
+    assert_eq!([6, 7].map(|it| with_unit(it, true)), [7, 7]);
+}

@@ -165,7 +165,8 @@ impl Network {
 }
 
 /// Connects the host's `eth0` to a port of the switch.
-fn plug_in(switch: &Host, host: &Host, port: &str, mac: &str) {
+/// Connects a host's new interface `eth0` to the bridge `switch`.
+pub fn plug_in(switch: &Host, host: &Host, port: &str, mac: &str) {
     let namespace = host.namespace();
     switch.ip(format!(
         "link add {port} type veth peer name eth0 address {mac} netns {namespace}"
