@@ -54,8 +54,8 @@ pub(super) fn read(path: &Path) -> Option<(Pages, Duration)> {
 /// Keeps the session file up to date.
 pub(super) struct Saver<'a> {
     path: &'a Path,
-    /// The file that this process has written, and the time of the last write.
-    file: Option<(File, Instant)>,
+    /// The time of the last write, if the file is this process's own and is complete.
+    written_at: Option<Instant>,
     version: u64,
     /// Whether the file must be replaced, even if the list has not changed.
     is_outdated: bool,
@@ -68,7 +68,7 @@ impl Saver<'_> {
     pub fn new(path: &Path, is_outdated: bool) -> Saver<'_> {
         Saver {
             path,
-            file: None,
+            written_at: None,
             version: 0,
             is_outdated,
             has_failed: false,
@@ -93,14 +93,15 @@ impl Saver<'_> {
 
     fn write(&mut self, list: &SessionList) -> io::Result<()> {
         let changes = list.changes(&mut self.version);
-        let needs_renewal = self
-            .file
-            .as_ref()
-            .is_some_and(|it| it.1.elapsed() >= RENEWAL);
+        let needs_renewal = self.written_at.is_some_and(|at| at.elapsed() >= RENEWAL);
         if changes.is_empty() && !self.is_outdated && !needs_renewal {
             return Ok(());
         }
-        let file = match self.file.take() {
+        match self
+            .written_at
+            .take()
+            .and_then(|_| File::options().append(true).open(self.path).ok())
+        {
             _ if list.bytes() == 0 => {
                 return if self.path.exists() {
                     fs::remove_file(self.path)
@@ -108,11 +109,10 @@ impl Saver<'_> {
                     Ok(())
                 };
             }
-            Some((file, _)) if file.metadata()?.len() < 2 * list.bytes() as u64 + SLACK_BYTES => {
+            Some(file) if file.metadata()?.len() < 2 * list.bytes() as u64 + SLACK_BYTES => {
                 append(&file, &changes)?;
                 file.set_modified(SystemTime::now())?;
                 file.sync_all()?;
-                file
             }
             _ => {
                 let mut file = create_new(self.path)?;
@@ -121,10 +121,9 @@ impl Saver<'_> {
                 all.retain(|_, page| page.len() > 0);
                 append(&file, &all)?;
                 replace_by_new(self.path, &file)?;
-                file
             }
-        };
-        self.file = Some((file, Instant::now()));
+        }
+        self.written_at = Some(Instant::now());
         Ok(())
     }
 }
