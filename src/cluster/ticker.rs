@@ -37,7 +37,7 @@ pub(super) fn run(
             Some(rest) => bell.wait(rest),
             // While busy, sleep for a whole tick without waking early, so that the work of one tick
             // is batched into one proposal.
-            None => std::thread::sleep(Duration::from_millis(TICK_MS)),
+            None => node.sleep_and_propose(Duration::from_millis(TICK_MS)),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The file `<stick table>.sessions`: a header line, and then pages of the session list. A changed page is
+//! The files `<stick table>.sessions` and `<stick table>.sessions.peers`: a header line, and then pages of the session list. A changed page is
 //! appended, and replaces earlier ones with its number. The file's modification time is the list's age.
 
 use std::fs::{self, File};

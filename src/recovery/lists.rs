@@ -43,10 +43,19 @@ pub(super) struct Lists {
     orphans: Vec<List>,
 }
 
+/// The process that had the sessions of a list.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Owner {
+    #[default]
+    PreviousProcess,
+    Peer(NodeId),
+    /// Any peer whose list the previous process has saved, in case all nodes lose power.
+    SavedPeer,
+}
+
 #[derive(Clone, Default)]
 struct List {
-    /// `None` for the previous process of this node.
-    node: Option<NodeId>,
+    owner: Owner,
     /// The addresses for which the list may be used.
     addresses: BTreeSet<IpAddr>,
     pages: Pages,
@@ -69,8 +78,7 @@ struct Arrival {
 pub(super) struct Loss {
     pub address: IpAddr,
     pub protocol: Protocol,
-    /// The node that had the sessions, or `None` for the previous process of this node.
-    pub node: Option<NodeId>,
+    pub owner: Owner,
     pub age: Duration,
     /// The time at which this host got the address.
     pub arrived: Millis,
@@ -143,19 +151,29 @@ impl Lists {
         self.own = own;
     }
 
-    /// Adds the list of this node's previous process, before any list of a peer.
-    pub fn add_saved(&mut self, pages: Pages, age: Duration, now: Millis) {
+    /// Adds a list that the previous process has saved, before any update of a peer.
+    pub fn add_saved(&mut self, owner: Owner, pages: Pages, age: Duration, now: Millis) {
         let mut addresses = BTreeSet::new();
         addresses.extend(records(&pages).flat_map(|it| it.own_addresses()));
+        if owner == Owner::SavedPeer {
+            addresses.retain(|&ip| !self.own.has(ip)); // these have not newly arrived
+        }
         let here = addresses.iter().filter(|&&ip| self.own.has(ip));
         self.arrivals.extend(here.map(|&ip| (ip, Arrival::at(now))));
         self.orphans.push(List {
+            owner,
             addresses,
             pages,
             updated: now,
             age,
             ..List::default()
         });
+    }
+
+    /// Returns the pages of the peers that have recently sent an update.
+    pub fn pages_of_peers(&self, now: Millis) -> Vec<Page> {
+        let recent = self.peers.values().filter(|it| now < it.updated + NEW_FOR);
+        recent.flat_map(|it| it.pages.values().cloned()).collect()
     }
 
     /// Applies a peer's update. Each `link` begins with the whole list, and has a higher number than earlier
@@ -189,7 +207,7 @@ impl Lists {
         }
         if list.link != link {
             list = List {
-                node: Some(node),
+                owner: Owner::Peer(node),
                 link,
                 ..List::default()
             };
@@ -258,13 +276,17 @@ impl Lists {
         now: Millis,
     ) -> impl Iterator<Item = Loss> {
         let is_anycast = self.own.anycast.contains(&address);
-        let lists = self.peers.values().chain(&self.orphans);
+        // Return the newest lists last, so that their UDP sessions replace those of older lists.
+        let lists = self.orphans.iter().rev().chain(self.peers.values());
         lists
-            .filter(move |it| it.addresses.contains(&address) && !(is_anycast && it.node.is_some()))
+            .filter(move |it| {
+                it.addresses.contains(&address)
+                    && !(is_anycast && it.owner != Owner::PreviousProcess)
+            })
             .map(move |it| Loss {
                 address,
                 protocol,
-                node: it.node,
+                owner: it.owner,
                 age: it.age + now.since(it.updated),
                 arrived,
                 pages: it.pages.clone(),

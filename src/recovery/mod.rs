@@ -12,6 +12,7 @@ mod addresses; // follows the addresses of this host
 mod file; // saves the session list, and reads that of the previous process
 mod lists; // decides which listed sessions are lost
 mod peers; // exchanges session lists with the other nodes
+mod probe; // tests that this host is not the one that is cut off
 mod resets; // makes clients and servers drop lost TCP connections
 
 use std::net::IpAddr;
@@ -24,14 +25,17 @@ use std::time::Duration;
 use crate::cluster::ClusterView;
 use crate::config::Protocol;
 use crate::proxy::View;
+use crate::proxy::lasting::SessionList;
 use crate::util::clock::Clock;
 use crate::util::locks::Lock;
+use crate::util::state_file::with_suffix;
 use crate::util::{counted, threads, wait_until};
 
 use addresses::Changes;
 pub(crate) use file::path_beside;
-use lists::{Lists, Loss};
+use lists::{Lists, Loss, Owner};
 pub(crate) use peers::Update;
+use probe::Probe;
 use resets::Resets;
 
 /// The threads that [`Recovery::start`] needs, apart from two for each peer.
@@ -39,8 +43,6 @@ pub(crate) const THREADS: usize = 2;
 /// The pause between two steps while lost sessions are handled, and otherwise.
 const BUSY_POLL: Duration = Duration::from_millis(5);
 const IDLE_POLL: Duration = Duration::from_millis(500);
-/// The number of UDP sessions that the workers continue at a time. They relay nothing meanwhile.
-const CONTINUED_AT_ONCE: usize = 256;
 /// How long a process that ends waits for the session file's thread.
 const STOP_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -49,7 +51,8 @@ pub(crate) struct Recovery {
     proxy: View,
     cluster: Option<ClusterView>,
     clock: Clock,
-    path: PathBuf,
+    /// The files for this node's list, and for those of its peers.
+    paths: [PathBuf; 2],
     lists: Mutex<Lists>,
     resets: Mutex<Resets>,
     /// Returns whether this node takes part in an evacuation.
@@ -65,7 +68,10 @@ impl Recovery {
             proxy,
             cluster,
             clock: Clock::start(),
-            path: path_beside(table),
+            paths: [
+                path_beside(table),
+                with_suffix(&path_beside(table), ".peers"),
+            ],
             lists: Mutex::default(),
             resets: Mutex::default(),
             is_moving: OnceLock::new(),
@@ -77,11 +83,19 @@ impl Recovery {
     /// Acts on the list of a previous process that has crashed. Call this before the workers receive
     /// datagrams, and never in an upgrade.
     pub fn restore(&self) {
-        if let Some((pages, age)) = file::read(&self.path) {
-            self.read_addresses();
-            self.lists.locked().add_saved(pages, age, self.clock.now());
-            self.step();
+        for (path, owner) in self
+            .paths
+            .iter()
+            .zip([Owner::PreviousProcess, Owner::SavedPeer])
+        {
+            if let Some((pages, age)) = file::read(path) {
+                self.read_addresses();
+                self.lists
+                    .locked()
+                    .add_saved(owner, pages, age, self.clock.now());
+            }
         }
+        self.step();
     }
 
     /// Starts the threads. `is_moving` returns whether this node takes part in an evacuation.
@@ -129,11 +143,11 @@ impl Recovery {
         }
     }
 
-    /// Removes the saved list, because all sessions have ended.
+    /// Removes the saved lists, because all sessions have ended.
     pub fn stop(&self) {
         self.hand_over();
         // Ignore the result: resets for connections that have ended do no harm.
-        let _ = std::fs::remove_file(&self.path);
+        let _ = self.paths.each_ref().map(std::fs::remove_file);
     }
 
     fn runs(&self) -> bool {
@@ -151,13 +165,20 @@ impl Recovery {
     }
 
     fn keep_saving(&self, is_upgrade: bool) {
-        let mut saver = file::Saver::new(&self.path, is_upgrade);
+        let [mut own, mut of_peers] = self
+            .paths
+            .each_ref()
+            .map(|it| file::Saver::new(it, is_upgrade));
+        let copy = SessionList::default();
         loop {
             std::thread::park_timeout(file::INTERVAL);
             if !self.runs() {
                 return;
             }
-            saver.save(self.proxy.lasting());
+            own.save(self.proxy.lasting());
+            let pages = self.lists.locked().pages_of_peers(self.clock.now());
+            copy.replace_all(pages);
+            of_peers.save(&copy);
         }
     }
 
@@ -195,50 +216,41 @@ impl Recovery {
 
     fn recover(&self, loss: &Loss) {
         let (own, address) = (self.lists.locked().own().clone(), loss.address);
-        let owner = self.cluster.as_ref().zip(loss.node);
-        let owner = owner.map_or_else(
-            || "the previous process".to_owned(),
-            |(it, node)| it.name(node),
-        );
-        let may_be_transparent = self
-            .proxy
-            .in_force()
-            .config
-            .groups
-            .iter()
-            .any(|it| it.transparent);
+        let owner = match (loss.owner, &self.cluster) {
+            (Owner::PreviousProcess, _) => "the previous process".to_owned(),
+            (Owner::Peer(node), Some(cluster)) => cluster.name(node),
+            _ => "another node".to_owned(),
+        };
+        let generation = self.proxy.in_force();
+        let may_be_transparent = generation.config.groups.iter().any(|it| it.transparent);
         let records = loss.records().map(|mut it| {
             it.server
                 .take_if(|_| it.is_transparent && !may_be_transparent);
             it
         });
         if loss.protocol == Protocol::Tcp {
-            let [clients, servers] =
-                self.resets
-                    .locked()
-                    .add(loss, records, &own, self.clock.now());
-            if clients + servers > 0 {
-                log::info!(
-                    "resetting the TCP connections that {owner} has lost at {address}: {clients} with clients, {servers} with servers"
-                );
-            }
-            return;
+            let probe = (loss.owner != Owner::PreviousProcess)
+                .then(|| Probe::new(loss.records(), &own, &generation));
+            return self.resets.locked().add(
+                (loss, &owner),
+                records,
+                &own,
+                probe.flatten(),
+                self.clock.now(),
+            );
         }
         let lost =
             Vec::from_iter(records.filter(|it| it.own_addresses().iter().all(|&ip| own.has(ip))));
-        let batches = lost.chunks(CONTINUED_AT_ONCE);
-        let count = batches
-            .map(|it| self.proxy.continue_sessions(it, loss.age, loss.arrived))
-            .sum();
-        if count > 0 {
+        if !lost.is_empty() {
+            let count = self.proxy.continue_sessions(&lost, loss.age, loss.arrived);
             self.proxy
                 .lasting()
                 .recovered
                 .continued
                 .fetch_add(count, Ordering::Relaxed);
             log::info!(
-                "continuing {} that {owner} has lost at {address}",
-                counted(count, "UDP session")
+                "continuing {count} of {} that {owner} has lost at {address}",
+                counted(lost.len() as u64, "UDP session")
             );
         }
     }

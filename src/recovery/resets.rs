@@ -12,7 +12,8 @@ use rustix::io::Errno;
 use rustix::net::{SocketFlags, SocketType, sockopt};
 
 use super::addresses::OwnAddresses;
-use super::lists::Loss;
+use super::lists::{Loss, Owner};
+use super::probe::Probe;
 use crate::config::canonical;
 use crate::net::address::family;
 use crate::net::sys;
@@ -40,6 +41,10 @@ pub(super) struct Resets {
 struct Job {
     address: IpAddr,
     connections: Vec<Connection>,
+    /// Describes the connections for the log.
+    text: String,
+    /// The test that must pass before the first round.
+    probe: Option<Probe>,
     pauses_ms: &'static [u64],
     round: usize,
     /// The time at which the round begins.
@@ -75,15 +80,16 @@ impl Resets {
         self.jobs.is_empty()
     }
 
-    /// Schedules the resets of those connections in `records` that belong to the address of `loss`. Returns
-    /// the number of connections with clients, and with servers.
+    /// Schedules the resets of those connections in `records` that belong to the address of `loss`.
+    /// `owner` names the process that has lost them.
     pub fn add(
         &mut self,
-        loss: &Loss,
+        (loss, owner): (&Loss, &str),
         records: impl Iterator<Item = Record>,
         own: &OwnAddresses,
+        probe: Option<Probe>,
         now: Millis,
-    ) -> [usize; 2] {
+    ) {
         let mut connections = Vec::new();
         for record in records {
             let client = if own.has(record.client.peer.ip()) {
@@ -108,11 +114,20 @@ impl Resets {
         }
         connections.sort_by_key(|it| it.kind);
         let servers = connections.partition_point(|it| !it.kind.is_client());
-        let counts = [connections.len() - servers, servers];
-        let pauses_ms = loss.node.map_or(PAUSES_AFTER_START_MS, |_| PAUSES_MS);
+        let (address, clients) = (loss.address, connections.len() - servers);
+        let text = format!(
+            "the TCP connections that {owner} has lost at {address}: {clients} with clients, {servers} with servers"
+        );
+        let pauses_ms = if loss.owner == Owner::PreviousProcess {
+            PAUSES_AFTER_START_MS
+        } else {
+            PAUSES_MS
+        };
         if !connections.is_empty() {
             self.jobs.push(Job {
-                address: loss.address,
+                address,
+                text,
+                probe,
                 connections,
                 pauses_ms,
                 round: 0,
@@ -120,7 +135,6 @@ impl Resets {
                 done: 0,
             });
         }
-        counts
     }
 
     /// Cancels the resets at the addresses for which `may_send` is false.
@@ -128,15 +142,35 @@ impl Resets {
         self.jobs.retain(|it| may_send(it.address));
     }
 
+    fn poll_probes(&mut self, now: Millis) {
+        self.jobs.retain_mut(|job| {
+            if let Some(due) = job.probe.as_mut().and_then(|it| it.poll(now)) {
+                (job.probe, job.due) = (None, due);
+            }
+            let has_failed = job.probe.as_ref().is_some_and(Probe::has_failed);
+            if has_failed {
+                log::warn!(
+                    "this host reaches no server or client, so it does not reset {}",
+                    job.text
+                );
+            }
+            !has_failed
+        });
+    }
+
     /// Sends one batch, if one is due.
     pub fn send_due(&mut self, now: Millis, counts: &Recovered) {
+        self.poll_probes(now);
         let due = self
             .jobs
             .iter_mut()
-            .filter(|it| it.due.max(self.next_batch) <= now);
+            .filter(|it| it.probe.is_none() && it.due.max(self.next_batch) <= now);
         let Some(job) = due.min_by_key(|it| (it.round, it.connections[it.done].kind)) else {
             return;
         };
+        if (job.round, job.done) == (0, 0) {
+            log::info!("resetting {}", job.text);
+        }
         self.next_batch = now + BATCH_TIME;
         for connection in job.connections[job.done..].iter_mut().take(BATCH) {
             job.done += 1;

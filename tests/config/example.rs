@@ -51,6 +51,7 @@ fn every_line_of_the_example_works_without_its_comment_sign() {
     let warnings = lines(&warnings);
     let is_expected = |line: &String| {
         line.contains("cannot reach")
+            || line.contains("no group has send_proxy")
             || line.contains("tls is false")
             || line.contains("send_proxy_udp: without effect")
             || line.contains("accept_proxy_optional_from is not set")

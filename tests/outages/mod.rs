@@ -28,8 +28,11 @@ fn broken_promise(
     rival: &Outcome,
 ) -> Option<&'static str> {
     let is_sticky = row.clients != Clients::GoAnywhere;
-    let may_move =
-        !row.waits_for_server(failure) && (failure != Failure::Restarts || row.moves_at_restart);
+    // Even a plain check fails once the backlog of a hanging server is full.
+    let is_hang_noticed =
+        row.clients == Clients::MoveUnlessItHangs && own.log.contains("no connection within");
+    let may_move = (!row.waits_for_server(failure) || is_hang_noticed)
+        && (failure != Failure::Restarts || row.moves_at_restart);
     let is_allowed =
         |path: &Vec<usize>| path.len() == 1 || (may_move && matches!(path[..], [0, _]));
     // The two balancers' checks are not in step, and neither are their clients.

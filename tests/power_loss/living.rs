@@ -79,3 +79,14 @@ fn evacuated_sessions_are_not_lost_until_their_new_node_loses_power() {
     expect_resets(&sessions.clients);
     scene.expect_continued(&sessions);
 }
+
+#[test]
+#[ignore = "takes long, needs root"]
+fn a_standby_that_is_cut_off_and_takes_the_address_sends_nothing() {
+    let mut scene = Scene::new(&[PAIR]);
+    scene.boot_pair();
+    let sessions = scene.open(4, VIRTUAL);
+    scene.switch.ip("link set port2 nomaster");
+    change_addresses(scene.host(2), "add", VIRTUAL);
+    expect_untouched(&scene, &sessions);
+}

@@ -31,7 +31,7 @@ fn a_single_node_mends_both_sides_after_its_boot_behind_firewalls() {
     );
     for part in [
         "the previous process has lost at fd77::1: 40 with clients, 40 with servers",
-        "continuing 40 UDP sessions",
+        "continuing 40 of 40 UDP sessions",
     ] {
         scene.proxy(1).log.wait(part, |it| it.contains(part));
     }
@@ -116,4 +116,19 @@ fn udp_sessions_keep_their_keys_and_servers_and_get_no_second_header() {
             scene.metric(1, "tcpffee_stick_entries") == 1
         });
     }
+}
+
+#[test]
+#[ignore = "takes long, needs root"]
+fn after_both_nodes_have_lost_power_the_former_standby_mends_both_sides() {
+    let mut scene = Scene::new(&[PAIR, MOVABLE]);
+    scene.boot_pair();
+    let sessions = scene.open(10, VIRTUAL);
+    scene.cut_power(1);
+    scene.cut_power(2);
+    scene.boot(2);
+    scene.give_virtual_ips(2);
+    expect_resets(&sessions.clients);
+    expect_resets(&sessions.servers);
+    scene.expect_continued(&sessions);
 }

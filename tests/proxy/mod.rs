@@ -27,6 +27,7 @@ mod health_unix;
 mod idle_clients;
 mod ipv6_only;
 mod keepalive;
+mod kernel_costs;
 mod keys;
 mod keys_without_address;
 mod lasting_orders;

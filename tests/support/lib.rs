@@ -12,6 +12,7 @@ pub mod block; // loopback addresses for one test
 pub mod bulk; // large streams with known contents
 pub mod client; // clients with an address of their choice
 pub mod cluster; // whole clusters in network namespaces
+pub mod far_link; // a link with delay and loss
 pub mod fleet; // the usual setup: groups with echo servers
 pub mod guide; // examples in docs/
 pub mod health; // servers for health checks

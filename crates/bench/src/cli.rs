@@ -148,6 +148,10 @@ pub enum PartName {
     Held,
     /// New clients with 10 and with 4,000 servers, beside HAProxy.
     Servers,
+    /// The memory of slow downloads, beside HAProxy. Needs root.
+    Slow,
+    /// Connects with half of the local ports in use, beside HAProxy. Needs root.
+    Ports,
     /// A discovered address changes beside a large service.
     Discover,
     /// Nodes with an empty table.

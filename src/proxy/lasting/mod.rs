@@ -7,8 +7,8 @@
 mod page; // the format of a page
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Mutex;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use super::View;
@@ -77,6 +77,19 @@ impl SessionList {
         Some(self.published.locked().pages.get(&number)?.1.clone())
     }
 
+    /// Makes the list consist of `pages`, numbered by their position.
+    pub fn replace_all(&self, mut pages: Vec<Page>) {
+        pages.resize(
+            pages.len().max(self.published.locked().pages.len()),
+            Page::of(&[]),
+        );
+        for (number, page) in (0..).zip(pages) {
+            if self.page(number).as_ref() != Some(&page) {
+                self.publish(number, page);
+            }
+        }
+    }
+
     pub fn publish(&self, number: u64, page: Page) {
         let all = &mut *self.published.locked();
         all.version += 1;
@@ -91,20 +104,6 @@ impl SessionList {
 impl View {
     pub(crate) fn lasting(&self) -> &SessionList {
         &self.shared.lasting
-    }
-
-    /// Lets the workers continue UDP sessions that were lost `age` ago, from their old source addresses and ports.
-    /// Sessions that the same clients have begun since `arrived` are replaced. Returns how many continue.
-    pub(crate) fn continue_sessions(&self, lost: &[Record], age: Duration, arrived: Millis) -> u64 {
-        let lost = Arc::<[Record]>::from(lost);
-        let calls = self.shared.workers.iter().map(|worker| {
-            let lost = Arc::clone(&lost);
-            worker.call(move |it| it.continue_sessions(&lost, age, arrived))
-        });
-        Vec::from_iter(calls)
-            .iter()
-            .filter_map(|it| it.recv().ok())
-            .sum()
     }
 }
 

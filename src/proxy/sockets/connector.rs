@@ -78,16 +78,21 @@ impl Source {
 }
 
 /// Starts a non-blocking connect. If `data_follows` is true, the final ACK of the handshake is
-/// delayed and sent with the first data (TCP_QUICKACK off, tcp(7)). This saves a segment.
+/// delayed and sent with the first data (TCP_QUICKACK off, tcp(7)). This saves a segment. `is_crowded`
+/// means that many local ports are in use towards the target.
 pub fn start(
     target: SocketAddr,
     source: Option<Source>,
     data_follows: bool,
+    is_crowded: bool,
 ) -> Result<Started, Fault> {
     let flags = SocketFlags::NONBLOCK | SocketFlags::CLOEXEC;
     let socket = rustix::net::socket_with(family(target.ip()), SocketType::STREAM, flags, None);
     let socket = socket.map_err(Fault::of)?;
     sockopt::set_socket_oobinline(&socket, true).map_err(Fault::Local)?;
+    if is_crowded {
+        source_port::search_all(&socket);
+    }
     if data_follows {
         sockopt::set_tcp_quickack(&socket, false).map_err(Fault::Local)?;
     }
@@ -160,7 +165,7 @@ mod tests {
     use std::time::{Duration, Instant};
 
     fn settled(target: SocketAddr) -> Progress {
-        let socket = match start(target, None, false) {
+        let socket = match start(target, None, false, false) {
             Ok(Started::Connected(_)) => return Progress::Connected,
             Ok(Started::Pending(socket)) => socket,
             Err(fault) => return Progress::Failed(fault),

@@ -14,6 +14,7 @@ use rustix::net::{RecvFlags, SendFlags, recv, send};
 use rustix::pipe::{SpliceFlags, splice};
 
 use crate::proxy::limits::buffered_bytes::BufferedBytes;
+use crate::util::clock::Millis;
 
 use super::pipes::{Pipe, PipePool};
 use super::stream::Stream;
@@ -113,6 +114,7 @@ pub struct Io<'a> {
     pub buffered: &'a BufferedBytes,
     /// Set to true if a direction could not buffer because `max_buffered_bytes` was reached.
     pub hit_limit: bool,
+    pub now: Millis,
 }
 
 impl Default for Direction {
@@ -166,9 +168,17 @@ impl Direction {
         io: &mut Io<'_>,
         budget: &mut usize,
     ) -> Pumped {
-        let mut end_follows = false;
+        let (mut end_follows, mut noted) = (false, self.bytes);
         loop {
-            match self.deliver_buffered(to, io) {
+            let delivered = self.deliver_buffered(to, io);
+            if to.pace.note_sent(
+                std::mem::replace(&mut noted, self.bytes),
+                self.bytes,
+                io.now,
+            ) {
+                to.pace.apply(&from.socket, &to.socket);
+            }
+            match delivered {
                 Delivered::All => {}
                 Delivered::Part => return Pumped::Blocked,
                 Delivered::Failed => return self.receiver_reset(to, io),
@@ -188,7 +198,7 @@ impl Direction {
             if io.buffered.is_full() {
                 io.hit_limit = true;
                 self.peek_and_send(from, to, io, budget);
-            } else if !self.splice_in(from, io, budget) {
+            } else if !self.splice_in(from, to, io, budget) {
                 end_follows = self.copy(from, to, io, budget);
             }
             if to.is_reset {
@@ -336,7 +346,13 @@ impl Direction {
     ///
     /// An empty splice does not prove that the stream has ended, because a splice also returns 0 in
     /// front of an urgent byte.
-    fn splice_in(&mut self, from: &mut Stream, io: &mut Io<'_>, budget: &mut usize) -> bool {
+    fn splice_in(
+        &mut self,
+        from: &mut Stream,
+        to: &Stream,
+        io: &mut Io<'_>,
+        budget: &mut usize,
+    ) -> bool {
         let Mode::Splice { thin_splices } = &mut self.mode else {
             return false;
         };
@@ -344,7 +360,9 @@ impl Direction {
             return false;
         };
         let flags = SpliceFlags::MOVE | SpliceFlags::NONBLOCK;
-        let len = (pipe.capacity as usize).min((*budget).max(1));
+        let len = (pipe.capacity as usize)
+            .min(to.pace.read_bytes())
+            .min((*budget).max(1));
         match splice(&from.socket, None, &pipe.write, None, len, flags) {
             Ok(moved) if moved > 0 => {
                 *thin_splices = if moved < THIN_BYTES {

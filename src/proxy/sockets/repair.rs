@@ -61,9 +61,6 @@ const LARGEST_MSS: c_int = 32_767;
 /// The extra buffer space needed to peek at a send queue. The kernel returns the queue's first
 /// packet buffer in full, including bytes that are already acknowledged.
 const LARGEST_PIECE: usize = 512 * 1024;
-/// The socket option that locks or unlocks the automatic tuning of buffer sizes. It exists since
-/// Linux 5.14 (asm-generic/socket.h).
-const SO_BUF_LOCK: c_int = 72;
 
 /// The socket options, as level and name, whose values are copied unchanged to the new socket.
 const PLAIN_OPTIONS: [(c_int, c_int); 6] = [
@@ -493,7 +490,7 @@ impl TcpCopy {
         set_tcp(socket, libc::TCP_WINDOW_CLAMP, clamp.max(1))?;
         // Unlock the buffer sizes, so that the kernel tunes them again. An older kernel lacks this
         // option and keeps the sizes fixed.
-        let _ = set_int(socket, SOL_SOCKET, SO_BUF_LOCK, 0);
+        let _ = set_int(socket, SOL_SOCKET, libc::SO_BUF_LOCK, 0);
         let mut options = PLAIN_OPTIONS.into_iter().zip(self.plain_options);
         options.try_for_each(|((level, option), value)| set_int(socket, level, option, value))
     }

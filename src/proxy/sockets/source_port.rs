@@ -1,4 +1,4 @@
-//! Binds outgoing sockets to a given local port, instead of one that the kernel chooses.
+//! Influences which local port an outgoing socket gets.
 
 use std::net::SocketAddr;
 use std::ops::RangeInclusive;
@@ -78,4 +78,16 @@ pub fn bind_shared(socket: impl AsFd, mut source: SocketAddr) -> Result<(), Errn
     .map_err(sys::errno_of)?;
     source.set_port(0);
     sys::bind_without_port(socket, source)
+}
+
+/// Makes connect(2) search the local ports in order. By default it first searches all ports of one parity,
+/// which takes milliseconds once those are in use. Has no effect before Linux 6.8.
+pub fn search_all(socket: impl AsFd) {
+    // Any range on the socket has that effect. The system's range still applies.
+    let _ = sys::set_option(
+        socket,
+        libc::IPPROTO_IP,
+        IP_LOCAL_PORT_RANGE,
+        [u32::from(u16::MAX) << 16],
+    );
 }

@@ -10,6 +10,7 @@ use mio::{Interest, Poll};
 use rustix::io::Errno;
 use rustix::net::sockopt;
 
+use super::pace::Pace;
 use crate::net::channel::{Descriptor, Incoming, Outgoing};
 use crate::net::sys;
 use crate::proxy::worker::arena::Subject;
@@ -41,6 +42,7 @@ pub struct Stream {
     /// Its reads may be short although more data is queued, if the peer has sent descriptors.
     pub is_unix: bool,
     pub watched: Watch,
+    pub(super) pace: Pace,
 }
 
 /// The state of Nagle's algorithm on a socket. The algorithm delays small segments until earlier
@@ -125,6 +127,7 @@ impl Stream {
             is_lost: false,
             has_ended: false,
             watched: Watch::Nothing,
+            pace: Pace::default(),
         }
     }
 

@@ -12,12 +12,10 @@ use rustix::io::Errno;
 use rustix::net::{connect, getsockname, sockopt};
 use socket2::{Domain, Protocol, Socket, Type};
 
-use super::connector::Source;
-use super::source_port::{self, LocalPorts};
+use super::source_port;
 use crate::config::ProcessSettings;
 use crate::net::fault::{Fault, route_socket};
 use crate::net::sys;
-use crate::util::clock::Millis;
 
 /// The reason why this process cannot create the transparent sockets that a configuration needs.
 #[derive(Debug, thiserror::Error)]
@@ -145,57 +143,6 @@ pub fn bind(socket: impl AsFd, source: SocketAddr) -> Result<(), Errno> {
     }
 }
 
-/// Opens one worker's TCP connections from clients' addresses, with each client's own port if possible.
-#[derive(Debug, Default)]
-pub struct ClientPorts {
-    local_ports: LocalPorts,
-    /// The number of connections that have bound a port of `ip_local_port_range`, in the current `minute`
-    /// and in the one before. Their ports may still be in TIME_WAIT.
-    bound: [usize; 2],
-    minute: u64,
-}
-
-impl ClientPorts {
-    /// Calls `connect` with each possible source for `client`, until one has a usable port. `open` is the
-    /// number of connections of all `workers`.
-    pub fn connect<T>(
-        &mut self,
-        client: SocketAddr,
-        (open, workers): (usize, usize),
-        now: Millis,
-        mut connect: impl FnMut(Source) -> Result<T, Fault>,
-    ) -> Result<T, Fault> {
-        let is_final =
-            |it: &Result<T, Fault>| !matches!(it, Err(Fault::NoPort(_) | Fault::Local(_)));
-        let mut may_bind = client.port() != 0;
-        if self.local_ports.range(now).contains(&client.port()) {
-            // Share the port if possible. Many bound ports would leave none for this host's other connections.
-            let shared = connect(Source::ClientSharingPort(client));
-            if is_final(&shared) {
-                return shared;
-            }
-            let in_use = open + self.count_bound(now) * workers;
-            may_bind = !self.local_ports.is_reserved(client.port(), in_use, now);
-        }
-        // A bound socket may also replace the client's previous connection in TIME_WAIT.
-        let bound = may_bind.then(|| connect(Source::Client(client)));
-        bound
-            .filter(is_final)
-            .unwrap_or_else(|| connect(Source::Client(client).with_any_port()))
-    }
-
-    /// Counts one more bound port, and returns the number of recently bound ports.
-    fn count_bound(&mut self, now: Millis) -> usize {
-        let minute = now.0 / 60_000;
-        self.bound = match minute - std::mem::replace(&mut self.minute, minute) {
-            0 => [self.bound[0] + 1, self.bound[1]],
-            1 => [1, self.bound[0]],
-            _ => [1, 0],
-        };
-        self.bound.iter().sum()
-    }
-}
-
 /// An arbitrary port for UDP connects that only look up a route. No packet is sent to it.
 const ANY_PORT: u16 = 9;
 
@@ -291,24 +238,6 @@ mod tests {
                 "{client} to {target}"
             );
         }
-    }
-
-    #[test]
-    fn on_an_old_kernel_many_clients_leave_some_local_ports_unbound() {
-        let mut ports = ClientPorts::default();
-        let range = ports.local_ports.range(Millis(0));
-        let mut keeps = |port, now| {
-            let client = SocketAddr::from(([192, 0, 2, 1], port));
-            let used = ports.connect(client, (0, 1), Millis(now), |source| match source {
-                Source::ClientSharingPort(_) => Err(Fault::Local(Errno::NOPROTOOPT)),
-                source => Ok(source),
-            });
-            used == Ok(Source::Client(client))
-        };
-        assert!(keeps(*range.end(), 0));
-        let unbound = range.clone().filter(|&port| !keeps(port, 1)).count();
-        assert_eq!(unbound, range.len() / 16);
-        assert!(!keeps(*range.end(), 60_000) && keeps(*range.end(), 120_000));
     }
 
     #[test]

@@ -214,6 +214,16 @@ impl Listeners {
             // batch has started.
             return deliver(sessions, cx, id, datagrams);
         }
+        if cx
+            .shared
+            .udp
+            .awaited
+            .load()
+            .as_ref()
+            .is_some_and(|it| it.flows.contains(&(ends.client, ends.local)))
+        {
+            return cx.count_dropped(datagrams.count());
+        }
         sessions.refresh_generation(cx);
         // Drop a datagram whose source is the listener's own address, because the answers would
         // loop forever.

@@ -1,19 +1,75 @@
 //! Starts sessions that continue those which another process has lost.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::Listeners;
 use super::room::make_room;
-use crate::proxy::End;
 use crate::proxy::lasting::Record;
 use crate::proxy::session::{AnySession, Reopened, Session};
 use crate::proxy::worker::{Context, Sessions};
+use crate::proxy::{End, View};
 use crate::util::clock::Millis;
 
 /// How much earlier than the process a client may have noticed that an address has arrived.
 const ARRIVAL_LAG: Duration = Duration::from_secs(1);
+/// The number of UDP sessions that the workers continue at a time. They relay nothing meanwhile.
+const CONTINUED_AT_ONCE: usize = 256;
+
+/// The lost sessions that the workers are about to continue. Meanwhile their clients get no new session, and
+/// new sessions avoid their ports. A server would otherwise take one client for another.
+#[derive(Debug)]
+pub struct Awaited {
+    /// The client's and the local address of each session.
+    pub flows: HashSet<(SocketAddr, SocketAddr)>,
+    pub ports: HashSet<u16>,
+}
+
+impl View {
+    /// Lets the workers continue UDP sessions that were lost `age` ago, from their old source addresses and ports.
+    /// Sessions that the same clients have begun since `arrived` are replaced. Returns how many continue.
+    pub(crate) fn continue_sessions(&self, lost: &[Record], age: Duration, arrived: Millis) -> u64 {
+        self.shared.udp.awaited.store(Some(Arc::new(Awaited {
+            flows: lost
+                .iter()
+                .map(|it| (it.client.peer, it.client.local))
+                .collect(),
+            ports: lost
+                .iter()
+                .filter_map(|it| Some(it.server?.local.port()))
+                .collect(),
+        })));
+        let continue_some = |some: &[Record]| -> u64 {
+            let some = Arc::<[Record]>::from(some);
+            let calls = self.shared.workers.iter().map(|worker| {
+                let some = Arc::clone(&some);
+                worker.call(move |it| it.continue_sessions(&some, age, arrived))
+            });
+            Vec::from_iter(calls)
+                .iter()
+                .filter_map(|it| it.recv().ok())
+                .sum()
+        };
+        // Repeat an incomplete batch, because a session that has been replaced since may have had a needed port.
+        let counts = Vec::from_iter(
+            lost.chunks(CONTINUED_AT_ONCE)
+                .map(|it| (it, continue_some(it))),
+        );
+        let complete = |(some, count): (&[Record], u64)| {
+            count
+                + if count < some.len() as u64 {
+                    continue_some(some)
+                } else {
+                    0
+                }
+        };
+        let count = counts.into_iter().map(complete).sum();
+        self.shared.udp.awaited.store(None);
+        count
+    }
+}
 
 /// Continues those `lost` sessions whose datagrams this worker receives, and returns their number. They were
 /// lost `age` ago, and their address has `arrived` at the given time.

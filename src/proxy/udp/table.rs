@@ -29,6 +29,7 @@ pub struct UdpSessions {
     open_at_shortage: AtomicUsize,
     /// The time until which `open_at_shortage` serves as the number of ports, in [`Millis`].
     shortage_until_ms: AtomicU64,
+    pub awaited: arc_swap::ArcSwapOption<super::lost::Awaited>,
 }
 
 impl UdpSessions {

@@ -110,15 +110,15 @@ impl TargetSockets {
     }
 
     /// Returns a UDP socket that is connected to `target`, and its local port. Connecting sends no
-    /// packet, but makes the socket receive only from the target. `in_use` is the approximate
-    /// number of ports that sessions occupy.
+    /// packet, but makes the socket receive only from the target.
     pub fn connect(
         &mut self,
         target: SocketAddr,
         source: Option<Source>,
-        in_use: usize,
+        sessions: &super::UdpSessions,
         now: Millis,
     ) -> Result<(OwnedFd, LocalPort), Fault> {
+        let (in_use, awaited) = (sessions.open(), sessions.awaited.load());
         if let Some(Source::Client(client)) = source
             && client.port() != 0
             && !self.local_ports.is_reserved(client.port(), in_use, now)
@@ -143,7 +143,9 @@ impl TargetSockets {
             let port = local.port();
             // Reject reserved ports. Also reject the target's own address and port, because a
             // socket connected to itself would receive its own datagrams as answers.
-            let is_allowed = !self.local_ports.is_reserved(port, in_use, now) && local != target;
+            let is_allowed = !self.local_ports.is_reserved(port, in_use, now)
+                && local != target
+                && awaited.as_ref().is_none_or(|it| !it.ports.contains(&port));
             if is_allowed && (releases_after(port) >= resting || draws_left < MAX_DRAWS / 4) {
                 return Ok((
                     socket,

@@ -17,7 +17,7 @@ use crate::proxy::shares::Shares;
 use crate::proxy::sockets::datagrams::{Receiver, Sender};
 use crate::proxy::sockets::direction::BUFFER_BYTES;
 use crate::proxy::sockets::pipes::PipePool;
-use crate::proxy::sockets::transparent::ClientPorts;
+use crate::proxy::sockets::tcp_ports::TcpPorts;
 use crate::proxy::udp;
 use crate::util::clock::Millis;
 
@@ -34,7 +34,7 @@ pub struct Context {
     pub shares: Shares,
     pub udp_table: udp::Table,
     pub udp_sockets: udp::TargetSockets,
-    pub client_ports: ClientPorts,
+    pub tcp_ports: TcpPorts,
     pub absent_clients: udp::AbsentClients,
     pub lister: Lister,
     pub cells: WorkerCells,
@@ -74,7 +74,7 @@ impl Context {
             shares: Shares::default(),
             udp_table: udp::Table::default(),
             udp_sockets: udp::TargetSockets::default(),
-            client_ports: ClientPorts::default(),
+            tcp_ports: TcpPorts::default(),
             absent_clients: udp::AbsentClients::default(),
             lister: Lister::default(),
             cells: WorkerCells::new(index),

@@ -162,7 +162,9 @@ fn a_saved_list_waits_for_an_address_unless_a_peer_has_had_it() {
             now: Millis(0),
         };
         scene.hold(&[SOURCE]);
-        scene.lists.add_saved(pages(1), Duration::ZERO, scene.now);
+        scene
+            .lists
+            .add_saved(Owner::PreviousProcess, pages(1), Duration::ZERO, scene.now);
         assert_eq!(scene.lost_after(0), 1);
         scene.hear(&update(1, at_peer), 0);
         scene.hold(&[SOURCE, VIRTUAL]);

@@ -107,7 +107,7 @@ impl Probe<'_> {
     fn start(&self, generation: &Generation) -> Option<OwnedFd> {
         let sources = &generation.service(self.group.service)?.sources;
         let started = sources.connect(self.address, 0, |it| {
-            connector::start(self.address, it.map(Source::Own), true)
+            connector::start(self.address, it.map(Source::Own), true, false)
         });
         let (Started::Connected(socket) | Started::Pending(socket)) = started.ok()?;
         sockopt::set_socket_linger(&socket, Some(Duration::ZERO)).ok()?;

@@ -56,9 +56,9 @@ pub(super) fn measure(setup: &mut Setup<'_>) -> anyhow::Result<()> {
         ("many clients: memory per client, bytes", Goal::AtMost(0.7)),
         (
             "many clients: CPU of all nodes per client, µs",
-            Goal::AtMost(0.9),
+            Goal::AtMost(0.85),
         ),
-        ("many clients: new ones per second", Goal::AtLeast(1.0)),
+        ("many clients: new ones per second", Goal::AtLeast(1.1)),
     ];
     for ((label, goal), (own, other)) in rows.into_iter().zip(own?.into_iter().zip(other?)) {
         setup.report.add(label, own, Goal::None);

@@ -10,6 +10,7 @@ mod discovery; // part: an address changes beside a large service
 mod held_connections; // part: idle connections
 mod huge_table; // part: ten million entries
 mod idle; // part: nodes without clients
+mod kernel_costs; // parts: slow readers, and scarce local ports
 mod known_keys; // part: CPU time per connection
 mod leader; // part: the leader is killed
 mod many_keys; // part: what a large table costs
@@ -67,12 +68,14 @@ impl Setup<'_> {
 type Part = fn(&mut Setup<'_>) -> anyhow::Result<()>;
 
 /// In this order. The last one pins this process to a core.
-const PARTS: [(PartName, Part); 11] = [
+const PARTS: [(PartName, Part); 13] = [
     (PartName::Burst, burst::measure),
     (PartName::Agreed, proposals::measure),
     (PartName::New, new_keys::measure),
     (PartName::Many, many_keys::measure),
     (PartName::Servers, many_servers::measure),
+    (PartName::Slow, kernel_costs::slow_readers),
+    (PartName::Ports, kernel_costs::local_ports),
     (PartName::Discover, discovery::measure),
     (PartName::Idle, idle::measure),
     (PartName::Huge, huge_table::measure),

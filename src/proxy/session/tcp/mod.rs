@@ -32,6 +32,7 @@ use crate::proxy::sockets::direction::Direction;
 use crate::proxy::sockets::direction::Flow;
 use crate::proxy::sockets::listener::set_keepalive;
 use crate::proxy::sockets::stream::{Stream, Watch};
+use crate::proxy::sockets::tcp_ports::Load;
 use crate::proxy::upstream::Upstream;
 use crate::proxy::worker::Context;
 use crate::proxy::worker::arena::{SessionId, Subject};
@@ -257,13 +258,20 @@ impl Transport for Tcp {
         source: Option<Source>,
         data_follows: bool,
     ) -> Result<Started, Fault> {
-        let Some(Source::Client(client)) = source else {
-            return connector::start(address, source, data_follows);
+        let load = Load {
+            connections: cx.shared.connections.open(),
+            workers: cx.shared.workers.len(),
         };
-        let load = (cx.shared.connections.open(), cx.shared.workers.len());
-        cx.client_ports.connect(client, load, cx.now, |source| {
-            connector::start(address, Some(source), data_follows)
-        })
+        if let Some(Source::Client(client)) = source {
+            let connect = |source| connector::start(address, Some(source), data_follows, false);
+            return cx.tcp_ports.connect_as(client, load, cx.now, connect);
+        }
+        connector::start(
+            address,
+            source,
+            data_follows,
+            cx.tcp_ports.is_crowded(address, load, cx.now),
+        )
     }
 
     fn connected(session: &Session<Tcp>) -> Option<Millis> {

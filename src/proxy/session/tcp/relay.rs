@@ -58,6 +58,7 @@ impl Session<Tcp> {
             pipes: &mut cx.buffers.pipes,
             buffered: &cx.shared.buffered,
             hit_limit: false,
+            now: cx.now,
         };
         let bytes_before = self.transport.bytes();
         let flows_before = (self.transport.to_target.flow, self.transport.to_client.flow);

@@ -388,8 +388,9 @@ impl Transport for Udp {
         source: Option<Source>,
         _: bool,
     ) -> Result<Started, Fault> {
-        let in_use = cx.shared.udp.open();
-        let (socket, port) = cx.udp_sockets.connect(address, source, in_use, cx.now)?;
+        let (socket, port) = cx
+            .udp_sockets
+            .connect(address, source, &cx.shared.udp, cx.now)?;
         (self.local_port, self.was_answered) = (Some(port), None);
         Ok(Started::Connected(socket))
     }

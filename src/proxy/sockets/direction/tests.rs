@@ -61,6 +61,7 @@ impl Rig {
             pipes: &mut self.pipes,
             buffered: &self.buffered,
             hit_limit: false,
+            now: Millis(0),
         };
         let mut budget = 256 * 1024;
         self.direction

@@ -288,7 +288,7 @@ impl Connections {
             self.lookups.leave(&mut shard, entry);
             return Err(Stale);
         }
-        // Report the first established connection at the next tick. Until that report, other nodes
+        // Report the first established connection soon. Until that report, other nodes
         // cannot route by a new stick, and a UDP client is among the first to be evicted.
         let is_first_use = local.is_provisional || local.is_unanswered();
         let activity = self.cx.lease.latest_time(now);

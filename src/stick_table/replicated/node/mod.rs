@@ -22,6 +22,7 @@
 mod connections; // routes known clients by the replica, and tracks their connections
 mod context; // the state that all parts of the node share
 mod fallback; // serves clients without a leader, and adds them to the log afterwards
+mod gathering; // delays operations under load, so that more share a batch
 mod leader_duties; // the operations that only the leader proposes
 mod lookups; // connections that wait for the log to assign their group
 mod operators; // operators' commands, such as moving or removing a stick

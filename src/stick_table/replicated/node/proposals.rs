@@ -2,11 +2,12 @@
 //! operation.
 //!
 //! Operations wait in a queue while earlier batches are unanswered, so that many operations share
-//! one proposal and one disk sync.
+//! one proposal and one disk sync. Under load they [gather](super::gathering) a little longer.
 
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
+use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -23,6 +24,7 @@ use crate::util::locks::Lock;
 
 use super::Node;
 use super::context::Context;
+use super::gathering::Gathering;
 use super::records::{LookupKind, Waiter};
 use super::reports::Report;
 use super::stats::{Latency, count};
@@ -30,7 +32,7 @@ use super::stats::{Latency, count};
 /// While this many batches are unanswered, new operations collect in the queue until an answer
 /// arrives or the next tick runs. Batching matters because each batch costs every node a write, a
 /// sync and several wake-ups.
-const GATHER_ABOVE: usize = 1;
+const USUAL_UNANSWERED: usize = 1;
 /// The hard limit on unanswered batches: at this number, even the periodic tick stops sending
 /// queued operations. The limit is high so that activity reports do not wait behind lookups, which
 /// could let sticks with open connections expire.
@@ -148,6 +150,8 @@ pub(super) struct Proposer {
     /// The node that handles the results of the operations.
     node: Weak<Node>,
     queue: Mutex<QueueState>,
+    /// The thread that proposes gathered operations. Without it, nothing gathers.
+    timer: OnceLock<Thread>,
     pub latency: Latency,
 }
 
@@ -156,6 +160,20 @@ struct QueueState {
     waiting: VecDeque<QueuedOp>,
     /// The number of proposed batches that have no answer yet.
     unanswered: usize,
+    gathering: Gathering,
+}
+
+impl QueuedOp {
+    /// Returns whether a client's connection may be waiting for the result.
+    fn is_awaited(&self) -> bool {
+        matches!(
+            self.purpose,
+            Purpose::Lookup { .. }
+                | Purpose::Move { .. }
+                | Purpose::GiveUp { .. }
+                | Purpose::Claim(_)
+        )
+    }
 }
 
 impl Proposer {
@@ -164,25 +182,47 @@ impl Proposer {
             cx: Arc::clone(cx),
             node: Weak::clone(node),
             queue: Mutex::default(),
+            timer: OnceLock::new(),
             latency: Latency::default(),
         }
     }
 
     pub fn push(&self, queued: QueuedOp) {
-        self.queue.locked().waiting.push_back(queued);
+        let mut state = self.queue.locked();
+        let needs_timer = queued.is_awaited() && state.gathering.note_client(Instant::now());
+        state.waiting.push_back(queued);
+        drop(state);
+        self.timer
+            .get()
+            .filter(|_| needs_timer)
+            .inspect(|it| it.unpark());
         self.cx.replica.bell.ring();
     }
 
+    pub fn is_under_load(&self) -> bool {
+        self.timer.get().is_some() && self.queue.locked().gathering.is_under_load(Instant::now())
+    }
+
     /// Takes the next batch from the queue, and counts it as unanswered. Returns `None` if the
-    /// queue is empty, or if `limit` batches are unanswered already.
+    /// queue is empty or still gathers, or if `limit` batches are unanswered already.
     fn next_batch(&self, limit: usize) -> Option<Vec<QueuedOp>> {
         let mut state = self.queue.locked();
         if state.waiting.is_empty() || state.unanswered >= limit {
             return None;
         }
+        let (now, is_tick) = (Instant::now(), limit > USUAL_UNANSWERED);
+        let may_gather = self.timer.get().is_some() && state.waiting.len() < MAX_BATCH_OPS;
+        if may_gather && state.gathering.holds_back(is_tick, now) {
+            return None;
+        }
         state.unanswered += 1;
         let count = batch_length(state.waiting.iter().map(|queued| &queued.op));
-        Some(state.waiting.drain(..count).collect())
+        let batch: Vec<_> = state.waiting.drain(..count).collect();
+        state.gathering.note_batch(
+            batch.iter().filter(|it| it.is_awaited()).count() as u32,
+            now,
+        );
+        Some(batch)
     }
 
     /// Returns the number of queued operations and the number of unanswered batches.
@@ -194,7 +234,7 @@ impl Proposer {
     /// Proposes the queued operations now, unless an earlier batch is still unanswered. In that
     /// case the operations stay queued, to form a larger batch.
     pub fn propose_queued(&self) {
-        self.propose_queued_up_to(GATHER_ABOVE);
+        self.propose_queued_up_to(USUAL_UNANSWERED);
     }
 
     /// Proposes queued operations until the queue is empty or `limit` batches are unanswered. Does
@@ -335,6 +375,26 @@ pub(super) fn batch_length<'a>(ops: impl Iterator<Item = &'a Op>) -> usize {
         key_bytes <= MAX_BATCH_KEY_BYTES
     };
     ops.take(MAX_BATCH_OPS).take_while(fits).count().max(1)
+}
+
+impl Node {
+    /// Sleeps between two ticks, and meanwhile proposes the operations whose gathering ends. Always call
+    /// this from the same thread.
+    pub(crate) fn sleep_and_propose(&self, duration: Duration) {
+        let (proposer, end) = (&self.proposer, Instant::now() + duration);
+        proposer.timer.get_or_init(thread::current);
+        loop {
+            let (now, until) = (Instant::now(), proposer.queue.locked().gathering.until());
+            if until.is_some_and(|at| at <= now) {
+                proposer.propose_queued();
+            }
+            let next = until.filter(|&at| at > now).map_or(end, |at| at.min(end));
+            if now >= end {
+                return;
+            }
+            thread::park_timeout(next - now);
+        }
+    }
 }
 
 /// Methods that pass the result of each operation to the part of the node that queued it.

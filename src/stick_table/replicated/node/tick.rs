@@ -19,6 +19,9 @@ const REPORTS_PER_EXPIRATION: u64 = 6;
 /// The number of clients with unreported activity at which reports are sent early. This limits
 /// memory: the local record of an unreported client is three times as large as its stick.
 pub(super) const MAX_UNREPORTED: usize = 8_192;
+/// How often first connections are reported under load, instead of at each tick. A short connection has
+/// usually closed by then, so that one report covers its start and its end.
+const FIRST_USES_UNDER_LOAD_MS: u64 = 200;
 
 /// The interval between probes while no leader answers. A probe is an empty proposal that tests
 /// whether a leader is back.
@@ -39,6 +42,7 @@ pub struct TickState {
     /// before that, reports about connections taken over in an upgrade would pile up in the queue.
     was_stated: bool,
     reported_at: NodeTime,
+    first_uses_at: NodeTime,
     probed_at: NodeTime,
     /// The end time of the latest lease, and the time at which a tick first saw that lease.
     lease: Option<(NodeTime, NodeTime)>,
@@ -92,7 +96,14 @@ impl Node {
         self.claims.claim_some(&mut state.claims);
         let interval = self.report_interval_ms();
         state.was_stated |= is_stated;
-        let unreported = self.reports.report_first_uses();
+        let unreported = if self.proposer.is_under_load()
+            && now.since(state.first_uses_at) < FIRST_USES_UNDER_LOAD_MS
+        {
+            0
+        } else {
+            state.first_uses_at = now;
+            self.reports.report_first_uses()
+        };
         let waited = now.since(state.reported_at);
         let repeats = || waited >= RETRY_MS && cx.has_lease() && self.reports.take_unknown_holds();
         // Report sooner while the cluster is late, because clients then use sticks that expire
