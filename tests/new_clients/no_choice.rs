@@ -14,15 +14,18 @@ in_both_layouts! {
 const CHECK: &str = "healthchecks = [{ interval = 0.2, timeout = 0.2, fall = 2, rise = 1000 }]";
 const GROUPS: &str = "ports = 5290\ngroups.0.portmap = '$0'\ngroups.1.portmap = '$1'";
 
+/// Waits for each node's own check. The votes of some nodes already change the group's status.
+fn wait_check_state(site: &Site, group: usize, state: &str) {
+    let has_state =
+        |&node: &usize| site.page_of(node, "healthchecks")[group]["targets"][0]["state"] == state;
+    eventually(&format!("the check is {state} on all nodes"), || {
+        site.peers.iter().all(has_state)
+    });
+}
+
 /// Starts the server of a group, which must stay out although its check passes several times.
 fn expect_to_stay_out(site: &Site, group: usize) {
-    // The votes of some nodes take a group out, so the other nodes' checks may not have fallen yet.
-    eventually("the check has fallen on all nodes", || {
-        site.peers.iter().all(|&node| {
-            let target = &site.page_of(node, "healthchecks")[group]["targets"][0];
-            target["last_result"] != "passed" && target["streak"].as_u64() >= Some(2)
-        })
-    });
+    wait_check_state(site, group, "failing");
     let _server = site.server(group as u32, &[PORT], greet);
     eventually("the check passes", || {
         let target = &site.page("healthchecks")[group]["targets"][0];
@@ -37,12 +40,14 @@ fn after_an_outage_one_pass_brings_back_each_group_without_an_order(mut site: Si
     site.command("disable 2");
     drop(servers);
     site.wait_statuses(&["Draining", "Draining", "Disabled"]);
+    (0..2).for_each(|it| wait_check_state(&site, it, "failing"));
     let _first = [0, 2].map(|it| site.server(it, &[PORT], greet));
     site.wait_statuses(&["Up", "Draining", "Disabled"]);
     let later = site.server(1, &[PORT], greet);
     site.wait_statuses(&["Up", "Up", "Disabled"]);
     assert_eq!(site.ask_all(0..2), "01");
 
+    wait_check_state(&site, 1, "passing");
     drop(later);
     site.wait_statuses(&["Up", "Draining"]);
     expect_to_stay_out(&site, 1);
