@@ -16,8 +16,8 @@ use std::thread;
 use rows::{Clients, File, ROWS, Row};
 use trial::{Failure, Outcome};
 
-/// Trials at the same time. They wait most of the time.
-const AT_ONCE: usize = 7;
+/// Trials at the same time. More of them keep two cores so busy that client programs miss their timeout.
+const AT_ONCE: usize = 3;
 /// A client of a working server may lose one request on a busy machine, but not wait this many seconds.
 const LONGEST_WAIT_OF_OTHERS: f64 = 3.0;
 
