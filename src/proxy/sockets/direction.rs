@@ -171,11 +171,9 @@ impl Direction {
         let (mut end_follows, mut noted) = (false, self.bytes);
         loop {
             let delivered = self.deliver_buffered(to, io);
-            if to.pace.note_sent(
-                std::mem::replace(&mut noted, self.bytes),
-                self.bytes,
-                io.now,
-            ) {
+            let before = std::mem::replace(&mut noted, self.bytes);
+            // A sender that has finished cannot fill its buffer any further.
+            if !from.end_in_sight && to.pace.note_sent(before, self.bytes, io.now) {
                 to.pace.apply(&from.socket, &to.socket);
             }
             match delivered {

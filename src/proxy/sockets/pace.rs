@@ -11,15 +11,14 @@ use std::time::Duration;
 use crate::net::sys;
 use crate::util::clock::Millis;
 
-/// The size of the reads for a new or slow receiver.
-const SMALLEST_READ: usize = 64 * 1024;
-/// The receiver's speed is measured each time that it has taken this many full reads.
+/// A socket that sends less than this needs no options. Soon after this amount, the kernel begins to enlarge buffers.
+const PACED_FROM: u64 = 64 * 1024;
+/// The size of the reads for a new or slow receiver. Smaller reads make short, fast transfers more expensive.
+const SMALLEST_READ: usize = 256 * 1024;
+/// The receiver's speed is measured each time that it has taken this many full reads. Fewer would fit into its buffers.
 const READS_PER_SAMPLE: u64 = 8;
-/// The least level after a sample that has taken no measurable time. The receiver's own buffer may have
-/// taken those bytes, so they do not prove more.
-const QUICK_LEVEL: u8 = 4;
 /// The highest level, at which the kernel alone sizes the buffers.
-const FREE_LEVEL: u8 = 6;
+const FREE_LEVEL: u16 = 4;
 /// The buffer is kept small only for a sender with at most this round trip, in µs. A distant sender needs
 /// a large window, and fills it only gradually.
 const NEAR_US: u32 = 5_000;
@@ -29,61 +28,67 @@ const RECEIVE_LOCK: libc::c_int = 2;
 /// that has taken more than `SLOW`.
 const FAST: Duration = Duration::from_millis(400);
 const SLOW: Duration = Duration::from_millis(1_600);
-/// The unit of [`Pace::sampled_at`].
+/// The number of low bits of a [`Pace`] that hold its level.
+const LEVEL_BITS: u32 = 3;
+/// The unit of the time in a [`Pace`].
 const TICK_MS: u64 = 128;
 
 /// The measured speed of one socket's peer. It has only two bytes, because every connection has two.
+///
+/// The low bits are the level, and the others are the start of the current sample. That time wraps after 17 minutes.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Pace {
-    /// 0 until the socket has sent `SMALLEST_READ` bytes. From 1 on, each level doubles the reads.
-    level: u8,
-    /// The start of the current sample. It wraps after 32 s, which causes at most a step that later samples undo.
-    sampled_at: u8,
-}
+pub struct Pace(u16);
 
 impl Pace {
+    /// Returns 0 until the socket has sent `PACED_FROM` bytes. From 1 on, each level doubles the reads.
+    fn level(self) -> u16 {
+        self.0 % (1 << LEVEL_BITS)
+    }
+
     /// Returns the most bytes to read at once for this receiver.
     pub fn read_bytes(self) -> usize {
-        SMALLEST_READ << self.level.saturating_sub(1)
+        SMALLEST_READ << self.level().saturating_sub(1)
     }
 
     /// Notes that the total of sent bytes has grown from `before` to `after`. Returns whether the level has changed.
     pub fn note_sent(&mut self, before: u64, after: u64, now: Millis) -> bool {
+        let level = self.level();
         // Sizes are powers of two, so a sample is complete when a bit of that size or above changes.
-        let is_due = match self.level {
-            0 => after >= SMALLEST_READ as u64,
+        let is_due = match level {
+            0 => after >= PACED_FROM,
             _ => before ^ after >= READS_PER_SAMPLE * self.read_bytes() as u64,
         };
         if !is_due {
             return false;
         }
-        let tick = (now.0 / TICK_MS) as u8;
-        let ticks = tick.wrapping_sub(std::mem::replace(&mut self.sampled_at, tick));
+        let time = ((now.0 / TICK_MS) << LEVEL_BITS) as u16;
+        let ticks = time.wrapping_sub(self.0 - level) >> LEVEL_BITS;
         let took = Duration::from_millis(u64::from(ticks) * TICK_MS);
-        if self.level > 0 && self.level < QUICK_LEVEL && took.is_zero() {
-            self.level = QUICK_LEVEL;
-        } else if self.level == 0 || took < FAST && self.level < FREE_LEVEL {
-            self.level += 1;
-        } else if self.level > 1 && took > SLOW {
-            self.level -= 1;
+        let next = if level == 0 || took < FAST {
+            FREE_LEVEL.min(level + 1)
+        } else if level > 1 && took > SLOW {
+            level - 1
         } else {
-            return false;
-        }
-        true
+            level
+        };
+        self.0 = time | next;
+        next != level
     }
 
     /// Sets the options of the sender's socket `from` and the receiver's socket `to` for the current level.
     pub fn apply(self, from: &OwnedFd, to: &OwnedFd) {
         // Ignore errors: Unix sockets and old kernels lack these options, and then only use more memory.
         let set = |option, value| _ = sys::set_int(from, libc::SOL_SOCKET, option, value);
-        if self.level > 1 {
-            // Enlarge the buffer, as a side effect of SO_RCVLOWAT. SO_RCVBUF is limited to `net.core.rmem_max`, and
-            // the kernel would wait for more bytes in a round trip than the small window allows.
+        let mut window = self.read_bytes();
+        if self.level() > 1 {
             set(libc::SO_BUF_LOCK, 0);
-            set(libc::SO_RCVLOWAT, (2 * self.read_bytes()) as libc::c_int);
-            set(libc::SO_RCVLOWAT, 1);
+            window *= 2;
         }
-        let is_free = self.level == FREE_LEVEL;
+        // Enlarge the buffer, as a side effect of SO_RCVLOWAT. SO_RCVBUF is limited to `net.core.rmem_max`, and
+        // the kernel would wait for more bytes in a round trip than the small window allows.
+        set(libc::SO_RCVLOWAT, window as libc::c_int);
+        set(libc::SO_RCVLOWAT, 1);
+        let is_free = self.level() == FREE_LEVEL;
         if !is_free && sys::tcp_info(from).is_ok_and(|it| it.tcpi_min_rtt <= NEAR_US) {
             set(libc::SO_BUF_LOCK, RECEIVE_LOCK);
         }
