@@ -92,6 +92,11 @@ settings! {
         /// end before the IP moves. If this host has lost an IP address, the connections to that
         /// address are cut at once.
         shutdown_grace: Duration = seconds(0, DAY_MS), Toml("30"), "300", Live;
+        /// How long a stopping node keeps serving while `/api/v1/ready` already says "not ready".
+        ///
+        /// Behind another load balancer, set this a little above the time that its checks need to
+        /// take a node out. `shutdown_grace` begins afterwards. An upgrade does not wait.
+        shutdown_delay: Duration = seconds(0, DAY_MS), Toml("0"), "25", Live;
         /// Accept connections that are addressed to other hosts and that the packet filter
         /// redirects to tcpffee. Needs a capability, see docs/TRANSPARENT.md.
         transparent_listen: bool = Bool, Toml("false"), "true", Live;

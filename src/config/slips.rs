@@ -91,6 +91,7 @@ pub(super) fn milliseconds_hint(key: &str, value: &DeValue<'_>) -> Option<String
         | "udp_timeout"
         | "slow_start"
         | "drain_timeout"
+        | "shutdown_delay"
         | "shutdown_grace" => number.is_multiple_of(5_000) && !number.is_multiple_of(86_400),
         _ => false,
     };

@@ -1,7 +1,7 @@
 //! Every environment variable, declared once.
 //!
 //! To add a variable, declare it here and read it in [`Environment`](super::Environment). A test
-//! requires a line for it in `packaging/debian/tcpffee.default`, and running the tests with
+//! requires a line for it in `packaging/share/tcpffee.default`, and running the tests with
 //! `UPDATE_DOCS=1` updates the manual.
 
 /// The description of one environment variable, for parsing and for the manual.

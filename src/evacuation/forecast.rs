@@ -69,7 +69,7 @@ impl Shared {
         };
         let ready = self.notices.state().ready.clone();
         let delay = match ready {
-            _ if !self.proxy.is_accepting() => Some(STOPPING.to_owned()),
+            _ if self.proxy.is_stopping() => Some(STOPPING.to_owned()),
             _ if !self.await_steady_table(Duration::ZERO) => {
                 Some("no leader of the cluster answers it".to_owned())
             }

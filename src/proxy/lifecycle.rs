@@ -216,6 +216,7 @@ impl Proxy {
             cells: Cells::new(),
             listeners: ListenerCounts::default(),
             failed_targets: parts.failed_targets,
+            is_stopping: AtomicBool::new(false),
             is_accepting: AtomicBool::new(true),
             is_resetting_all: AtomicBool::new(false),
         });
@@ -501,9 +502,15 @@ impl Proxy {
         }
     }
 
+    /// Notes that shutdown has begun, so that the node is no longer ready. Clients are still served.
+    pub(crate) fn announce_stop(&self) {
+        self.shared.is_stopping.store(true, Ordering::Relaxed);
+    }
+
     /// Closes all TCP listeners, but still serves the clients in their accept queues. UDP ports
     /// start no new sessions, and close when their last session has ended.
     pub fn stop_accepting(&self) {
+        self.announce_stop();
         self.shared.is_accepting.store(false, Ordering::Relaxed);
         self.close_listeners(&self.in_force().config.listen_addresses(Protocol::Tcp));
         self.set_udp_ports(Vec::new());

@@ -51,7 +51,9 @@ pub struct Shared {
     pub listeners: ListenerCounts,
     /// The channel on which workers report targets that did not accept a connection.
     pub failed_targets: Sender<Arc<TargetState>>,
-    /// Whether new clients are accepted. It becomes false when shutdown begins.
+    /// Whether shutdown has begun.
+    pub is_stopping: AtomicBool,
+    /// Whether new clients are accepted. It becomes false `shutdown_delay` after shutdown has begun.
     pub is_accepting: AtomicBool,
     /// Whether shutdown has begun to reset all connections. It never becomes false again.
     pub is_resetting_all: AtomicBool,

@@ -59,6 +59,14 @@ impl Handler for Statistics {
         hosts.any(|host| host.matches(name))
     }
 
+    fn accepts_proxy_header(&self, from: std::net::IpAddr) -> bool {
+        let generation = self.sources.proxy.in_force();
+        generation
+            .services
+            .iter()
+            .any(|it| it.balancers.contains(from))
+    }
+
     fn answers_only_probes(&self) -> bool {
         self.is_rejoining()
     }

@@ -30,7 +30,7 @@ use std::net::TcpListener;
 use std::ops::ControlFlow;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, after, never, select};
 
@@ -123,9 +123,31 @@ enum Ending {
 impl Supervisor {
     /// Carries out commands until a stop or an upgrade ends the process. Returns the exit code.
     pub(crate) fn serve(mut self, orders: Receiver<PendingOrder>) -> u8 {
+        let ending = loop {
+            let Some(pending) = self.await_order(&orders, &never()) else {
+                break Ending::Stop(Reply::to_nobody());
+            };
+            let _busy = self.watched.busy(ORDER_TIMEOUT);
+            if let ControlFlow::Break(ending) = self.carry_out(pending) {
+                break ending;
+            }
+        };
+        match ending {
+            Ending::Stop(reply) => self.stop(reply, orders),
+            Ending::Upgrade(upgrade, reply) => self.retire(upgrade, reply, orders),
+        }
+    }
+
+    /// Follows servers, addresses and the cluster until a command arrives. Returns `None` if `deadline` fires first,
+    /// or if no more commands can arrive.
+    fn await_order(
+        &mut self,
+        orders: &Receiver<PendingOrder>,
+        deadline: &Receiver<Instant>,
+    ) -> Option<PendingOrder> {
         let cluster_due = self.mode.cluster().map_or_else(never, |it| it.link().due());
         let offered_moves = self.evacuation.offers();
-        let ending = loop {
+        loop {
             self.watched.alive();
             self.poll_groups();
             self.follow_verdicts();
@@ -141,15 +163,8 @@ impl Supervisor {
                 never()
             };
             select! {
-                recv(orders) -> pending => {
-                    let Ok(pending) = pending else {
-                        break Ending::Stop(Reply::to_nobody());
-                    };
-                    let _busy = self.watched.busy(ORDER_TIMEOUT);
-                    if let ControlFlow::Break(ending) = self.carry_out(pending) {
-                        break ending;
-                    }
-                }
+                recv(orders) -> pending => return pending.ok(),
+                recv(deadline) -> _ => return None,
                 recv(self.names_changed) -> _ => {
                     let _busy = self.watched.busy(ORDER_TIMEOUT);
                     self.refresh_targets();
@@ -159,11 +174,6 @@ impl Supervisor {
                 recv(self.wakeups) -> _ => {}
                 recv(address_poll) -> _ => {}
             }
-        };
-        crate::stick_table::history::flush();
-        match ending {
-            Ending::Stop(reply) => self.stop(reply, orders),
-            Ending::Upgrade(upgrade, reply) => self.retire(upgrade, reply, orders),
         }
     }
 

@@ -1,10 +1,11 @@
 //! Stops the process: open connections get `shutdown_grace` to end, then the state is saved.
 
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use crossbeam_channel::{Receiver, RecvTimeoutError};
+use crossbeam_channel::{Receiver, RecvTimeoutError, after};
 
 use super::Supervisor;
 use super::mode::Mode;
@@ -28,26 +29,26 @@ const CUT_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Supervisor {
     /// Stops the process. First moves the connections to another node if this node has a virtual IP
-    /// in `movable_addresses`. Then refuses new clients, gives open connections `shutdown_grace` to
-    /// end, and saves the state. Returns the exit code.
+    /// in `movable_addresses`. After `shutdown_delay`, refuses new clients, gives open connections
+    /// `shutdown_grace` to end, and saves the state. Returns the exit code.
     pub(super) fn stop(mut self, reply: Reply, orders: Receiver<PendingOrder>) -> u8 {
-        let grace = self.proxy.in_force().config.shutdown_grace;
         // A further command or signal ends the wait for a node that can take the connections.
         self.evacuate_before_stop(&reply, || orders.is_empty());
+        let mut replies = vec![reply];
+        let grace = match self.serve_through_delay(&orders, &mut replies) {
+            ControlFlow::Continue(()) => self.proxy.in_force().config.shutdown_grace,
+            ControlFlow::Break(()) => Duration::ZERO,
+        };
+        crate::stick_table::history::flush();
         self.proxy.stop_accepting();
         if let Some(cluster) = self.mode.cluster() {
             cluster.share_sticks(&self.proxy.in_force().config);
         }
         let open = counted(self.proxy.connections() as u64, "open connection");
-        let text = format!(
-            "stopping: up to {} s for {open}; a second signal ends at once",
-            grace.as_secs_f64()
+        self.report_phase(
+            &format!("up to {} s for {open}", grace.as_secs_f64()),
+            &replies,
         );
-        log::info!("{text}");
-        self.service_manager.stopping(&text);
-        self.event_log.note(EventKind::Process, false, &*text);
-        reply.progress(text);
-        let mut replies = vec![reply];
         let unreachable = Arc::new(AtomicU64::new(0));
         let all_ended = self.await_connections(grace, &orders, &mut replies, &unreachable);
         // Exempt the supervisor from the watchdog, because its loop has ended. Each remaining step
@@ -113,6 +114,40 @@ impl Supervisor {
         exit
     }
 
+    /// Reports "not ready", and keeps serving for `shutdown_delay`. Returns `Break` at a second stop signal.
+    fn serve_through_delay(
+        &mut self,
+        orders: &Receiver<PendingOrder>,
+        replies: &mut Vec<Reply>,
+    ) -> ControlFlow<()> {
+        let delay = self.proxy.in_force().config.shutdown_delay;
+        if delay.is_zero() || self.proxy.in_force().config.is_witness {
+            return ControlFlow::Continue(());
+        }
+        self.proxy.announce_stop();
+        self.report_phase(
+            &format!(
+                "not ready, but serving for {} s (shutdown_delay)",
+                delay.as_secs_f64()
+            ),
+            replies,
+        );
+        let _extension = self.service_manager.extend_timeout(delay);
+        let deadline = after(delay);
+        while let Some(pending) = self.await_order(orders, &deadline) {
+            answer_while_stopping(pending, replies)?;
+        }
+        ControlFlow::Continue(())
+    }
+
+    fn report_phase(&self, phase: &str, replies: &[Reply]) {
+        let text = format!("stopping: {phase}; a second signal ends at once");
+        log::info!("{text}");
+        self.service_manager.stopping(&text);
+        self.event_log.note(EventKind::Process, false, &*text);
+        replies.iter().for_each(|reply| reply.progress(&text));
+    }
+
     /// Waits until all connections have ended. Returns `false` if `grace` runs out or a second stop
     /// signal arrives first.
     ///
@@ -144,17 +179,11 @@ impl Supervisor {
                 self.proxy.cut_unreachable(unreachable);
             }
             match orders.recv_timeout(POLL) {
-                Ok(PendingOrder {
-                    order: Order::Stop,
-                    reply,
-                }) => {
-                    if reply.is_from_signal() {
-                        log::warn!("second signal to stop: ending at once");
+                Ok(pending) => {
+                    if answer_while_stopping(pending, replies).is_break() {
                         return false;
                     }
-                    replies.push(reply);
                 }
-                Ok(pending) => pending.reply.failed("the process is stopping", Vec::new()),
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => std::thread::sleep(POLL),
             }
@@ -211,4 +240,20 @@ impl Supervisor {
             totals.buffer_pressure,
         );
     }
+}
+
+/// Refuses a command, or adds a further `tcpffee stop` to `replies`. Returns `Break` for a second stop signal.
+fn answer_while_stopping(
+    PendingOrder { order, reply }: PendingOrder,
+    replies: &mut Vec<Reply>,
+) -> ControlFlow<()> {
+    match order {
+        Order::Stop if reply.is_from_signal() => {
+            log::warn!("second signal to stop: ending at once");
+            return ControlFlow::Break(());
+        }
+        Order::Stop => replies.push(reply),
+        _ => reply.failed("the process is stopping", Vec::new()),
+    }
+    ControlFlow::Continue(())
 }

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use crate::support;
 use rustix::process::Signal;
 use support::client::{self, StreamEnd};
-use support::{Fleet, PATIENCE, Proxy, Traffic, eventually};
+use support::{Fleet, PATIENCE, Proxy, Traffic, eventually, http};
 
 const PORT: u16 = 5280;
 
@@ -64,6 +64,39 @@ fn connections_are_cut_after_shutdown_grace() {
     let session = proxy.log.wait_session("the one that was cut", |_| true);
     assert_eq!(session.end, "shutdown");
     assert!(!proxy.state().pid_path().exists());
+}
+
+#[test]
+fn during_shutdown_delay_a_node_serves_without_being_ready_until_a_second_signal() {
+    let fleet = Fleet::new(1);
+    let settings = fleet.settings.clone().set("shutdown_grace", 3_600);
+    let mut proxy = Proxy::start(&settings);
+    proxy.reload_ok(&settings.set("shutdown_delay", 3_600));
+    proxy.signal(Signal::TERM);
+    for page in ["/api/v1/ready", "/api/v1/health"] {
+        eventually(page, || http::get(proxy.statistics(), page).status == 503);
+    }
+    proxy.signal(Signal::USR1);
+    let (_, stream) = client::greet(fleet.block.client(0), fleet.listener(PORT)).unwrap();
+    client::exchange(&stream, b"still here").unwrap();
+    proxy.signal(Signal::TERM);
+    assert_eq!(proxy.wait_exit(PATIENCE).code(), Some(5));
+}
+
+#[test]
+fn shutdown_grace_begins_after_shutdown_delay() {
+    let fleet = Fleet::new(1);
+    let settings = fleet.settings.clone().set("shutdown_grace", 1);
+    let mut proxy = Proxy::start(&settings.set("shutdown_delay", 1));
+    let (_, stream) = client::greet(fleet.block.client(0), fleet.listener(PORT)).unwrap();
+    let started = Instant::now();
+    proxy.signal(Signal::TERM);
+    client::drain(&stream);
+    assert!(
+        started.elapsed() > Duration::from_millis(1_900),
+        "too early"
+    );
+    assert_eq!(proxy.wait_exit(PATIENCE).code(), Some(5));
 }
 
 #[test]

@@ -129,7 +129,12 @@ impl View {
         self.shared.connections.max() as u64
     }
 
-    /// Returns whether new clients are accepted. This is true until shutdown begins.
+    /// Returns whether shutdown has begun.
+    pub(crate) fn is_stopping(&self) -> bool {
+        self.shared.is_stopping.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether new clients are accepted. This is true until shutdown closes the listeners.
     pub fn is_accepting(&self) -> bool {
         self.shared.is_accepting.load(Ordering::Relaxed)
     }

@@ -103,7 +103,7 @@ impl Statistics {
         let is_rejoining = self.is_rejoining();
         let raft = self.raft();
         let mut reasons = Vec::new();
-        if !self.sources.proxy.is_accepting() {
+        if self.sources.proxy.is_stopping() {
             reasons.push("the process is stopping".to_owned());
         }
         if !generation.config.is_witness {

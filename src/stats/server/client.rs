@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use mio::net::TcpStream;
 
 use super::request_head::{self, MAX_HEAD_BYTES, MAX_LINE_BYTES, ParseResult, RequestHead};
+use crate::net::proxy_protocol;
 use crate::stats::response::Response;
 
 /// The timeout for receiving a complete request head. It starts at the accept, or for later
@@ -55,6 +56,8 @@ pub struct Client {
     /// The length of `received` at the last attempt to parse it.
     parsed: usize,
     requests: u32,
+    /// Whether the client is a load balancer that may still send a PROXY protocol header.
+    may_send_header: bool,
 }
 
 enum Phase {
@@ -107,7 +110,13 @@ pub enum Stage {
 
 impl Client {
     /// Creates the state for a connection that has just been accepted.
-    pub fn new(stream: TcpStream, address: IpAddr, serial: u64, now: Instant) -> Client {
+    pub fn new(
+        stream: TcpStream,
+        address: IpAddr,
+        may_send_header: bool,
+        serial: u64,
+        now: Instant,
+    ) -> Client {
         Client {
             serial,
             address,
@@ -118,6 +127,7 @@ impl Client {
             received: Vec::new(),
             parsed: 0,
             requests: 0,
+            may_send_header,
         }
     }
 
@@ -230,7 +240,9 @@ impl Client {
                         self.enter(Phase::Reading, REQUEST_LIMIT, now);
                     }
                     self.received.extend_from_slice(&buffer[..count]);
-                    if !self.is_worth_parsing(count) {
+                    if !self.skip_proxy_header()
+                        || !self.is_worth_parsing(count.min(self.received.len()))
+                    {
                         continue;
                     }
                     self.parsed = self.received.len();
@@ -259,6 +271,20 @@ impl Client {
                 }
             }
         }
+    }
+
+    /// Drops a load balancer's PROXY protocol header, if there is one. Returns `false` while the header is incomplete.
+    /// A malformed header stays, and is refused as a request.
+    fn skip_proxy_header(&mut self) -> bool {
+        if self.may_send_header {
+            match proxy_protocol::read(&self.received) {
+                Ok(None) => return false,
+                Ok(Some((_, length))) => _ = self.received.drain(..length),
+                Err(_) => {}
+            }
+            self.may_send_header = false;
+        }
+        true
     }
 
     /// Returns whether to parse the request head again after `count` new bytes. That is the case if

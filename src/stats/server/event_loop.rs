@@ -229,7 +229,8 @@ impl EventLoop {
         };
         let _ = stream.set_nodelay(true);
         self.last_serial += 1;
-        let mut client = Client::new(stream, address, self.last_serial, self.now);
+        let may_send_header = self.handler.accepts_proxy_header(address);
+        let mut client = Client::new(stream, address, may_send_header, self.last_serial, self.now);
         let both = Interest::READABLE | Interest::WRITABLE;
         let token = Token(FIRST_CLIENT + slot);
         if let Err(error) = self.poll.registry().register(client.stream(), token, both) {

@@ -22,7 +22,7 @@ mod request_queue; // queues requests until a handler thread is free
 mod tests;
 
 use std::io;
-use std::net::TcpListener;
+use std::net::{IpAddr, TcpListener};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, mpsc};
@@ -66,6 +66,11 @@ pub trait Handler: Send + Sync {
     /// dot.
     fn accepts_host(&self, name: &str) -> bool;
 
+    /// Returns whether a connection from this address may begin with a PROXY protocol header.
+    fn accepts_proxy_header(&self, _from: IpAddr) -> bool {
+        false
+    }
+
     /// Returns whether only requests for the health and readiness pages may be handled now. Other
     /// requests then stay queued.
     fn answers_only_probes(&self) -> bool {
@@ -87,6 +92,10 @@ impl Handler for LateHandler {
 
     fn accepts_host(&self, name: &str) -> bool {
         self.wait().accepts_host(name)
+    }
+
+    fn accepts_proxy_header(&self, from: IpAddr) -> bool {
+        self.wait().accepts_proxy_header(from)
     }
 
     fn answers_only_probes(&self) -> bool {

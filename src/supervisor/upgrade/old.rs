@@ -285,7 +285,11 @@ impl Supervisor {
             paused_at_ms,
         } = upgrade;
 
-        let shutdown_grace = self.proxy.in_force().config.shutdown_grace;
+        crate::stick_table::history::flush();
+        let stop_time = {
+            let config = &self.proxy.in_force().config;
+            config.shutdown_delay + config.shutdown_grace
+        };
         // Close this process's copies of the sockets first. A socket that the new process closes
         // stays open as long as a copy exists here.
         self.proxy.quit();
@@ -329,7 +333,7 @@ impl Supervisor {
             }
         };
         if forward_orders(&orders, &self.control, &new, pid_path) {
-            await_stop(&new, &self.service_manager, shutdown_grace);
+            await_stop(&new, &self.service_manager, stop_time);
         }
         exit
     }
@@ -351,8 +355,8 @@ fn await_start(channel: &Channel, released: &FromOld) -> Result<u64, Failure> {
 /// Keeps the old process alive until the new process has stopped. Call this if a stop signal
 /// arrived during the upgrade. While systemd stops a service, it accepts no new main process, and
 /// would kill the new process as soon as the old one exits.
-fn await_stop(new: &OtherProcess, service_manager: &ServiceManager, shutdown_grace: Duration) {
-    let limit = shutdown_grace + STEP_TIMEOUT;
+fn await_stop(new: &OtherProcess, service_manager: &ServiceManager, stop_time: Duration) {
+    let limit = stop_time + STEP_TIMEOUT;
     service_manager.set_main(true);
     let _extension = service_manager.extend_timeout(limit);
     new.ends_within(limit);

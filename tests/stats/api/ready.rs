@@ -1,6 +1,10 @@
 //! `/api/v1/ready` of a standalone node.
 
+use std::io::{Read, Write};
+use std::time::Duration;
+
 use serde_json::{Value, json};
+use tcpffee::net::proxy_protocol::LOCAL_V2;
 
 use super::PORT;
 use crate::support::{Fleet, PATIENCE, Proxy, client, eventually, http, netns};
@@ -65,4 +69,38 @@ fn a_node_without_its_source_address_is_not_ready_unless_that_may_be_the_virtual
         let line = format!("this node should not get the traffic: {reason}");
         eventually("it is logged", || proxy.log.text().contains(&line));
     });
+}
+
+#[test]
+fn a_balancer_may_put_a_proxy_header_before_its_check_and_nobody_else() {
+    let fleet = Fleet::on_ports(1, &[PORT]);
+    let [balancer, stranger] = [0, 1].map(|it| fleet.block.client(it));
+    let proxy = Proxy::start(
+        &fleet
+            .settings
+            .clone()
+            .set("accept_proxy_from", format!("{balancer}/32")),
+    );
+    let status = |from, header: &[u8], piece_bytes| {
+        let mut stream = client::connect(from, proxy.statistics()).unwrap();
+        stream.set_nodelay(true).unwrap();
+        for piece in [header, b"GET /api/v1/ready HTTP/1.0\r\n\r\n"]
+            .concat()
+            .chunks(piece_bytes)
+        {
+            stream.write_all(piece).unwrap();
+            std::thread::sleep(Duration::from_millis(1)); // lets the pieces arrive separately
+        }
+        std::io::read_to_string(stream.take(12))
+            .unwrap()
+            .split_off(9)
+    };
+    assert_eq!(status(balancer, b"", 1), "200");
+    assert_eq!(status(balancer, b"PROXY TCP4 nonsense\r\n", 1_000), "505");
+    for header in [LOCAL_V2, b"PROXY TCP4 192.0.2.1 192.0.2.2 1 2\r\n"] {
+        assert_eq!(status(balancer, header, 1), "200");
+        assert_eq!(status(balancer, header, 1_000), "200");
+        assert_ne!(status(stranger, header, 1_000), "200");
+        assert_ne!(status(balancer, &header.repeat(2), 1_000), "200");
+    }
 }

@@ -75,7 +75,7 @@ pub(super) fn read(sources: &Sources, voter_contact: &mut VoterContact) -> Facts
     let generation = sources.proxy.in_force();
     let cluster = sources.cluster.as_ref();
     Facts {
-        is_stopping: !sources.proxy.is_accepting(),
+        is_stopping: sources.proxy.is_stopping(),
         source: source(&generation),
         cluster: cluster.map(|cluster| of_cluster(cluster, &generation, sources, voter_contact)),
     }
