@@ -10,7 +10,7 @@ use tcpffee::config::environment::VARIABLES;
 const SERVICE_PID_PATH: &str = "/run/tcpffee/tcpffee.pid";
 
 fn path() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("packaging/debian/tcpffee.default")
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("packaging/share/tcpffee.default")
 }
 
 fn text() -> String {

@@ -8,6 +8,8 @@ use crate::config::man::mdoc::Page;
 pub const ELSEWHERE: &[(&str, &str, &str)] = &[
     ("README.md", "cargo run -- demo", ".ci/newcomer"),
     ("README.md", "cargo install --locked cargo-deb", ".ci/long"),
+    ("README.md", "packaging/release", ".ci/long"),
+    ("README.md", "tar xf", "tests/package/tarball.rs"),
     (
         "docs/OPERATING.md",
         "tcpffee --name licences check",

@@ -43,9 +43,12 @@ exec unshare --pid --fork --kill-child --mount --uts --ipc --cgroup bash -ec '
     mount -t devpts -o newinstance,ptmxmode=0666 devpts "$system/dev/pts"
     ln -s pts/ptmx "$system/dev/ptmx"
 
+    # A chroot alone would show sandboxed programs below $root, and needrestart ignores programs in /tmp.
+    cd "$system"
+    mount --no-mtab --move . /
     if [[ $kind == bare ]]; then
-        exec chroot "$system" sleep infinity
+        exec chroot . sleep infinity
     fi
     export container=tcpffee-test
-    exec chroot "$system" /lib/systemd/systemd --unit=multi-user.target --show-status=0
+    exec chroot . /lib/systemd/systemd --unit=multi-user.target --show-status=0
 '

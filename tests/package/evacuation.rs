@@ -86,7 +86,7 @@ fn wait_for(machine: &Machine, command: &str, text: &str) {
 
 #[test]
 #[ignore = "needs the package and a bare Debian"]
-fn a_connection_outlives_the_reboots_of_both_machines() {
+fn a_connection_outlives_restarts_of_keepalived_and_reboots_of_both_machines() {
     let networks = [CLIENT, SERVER].map(|ip| {
         let host = Host::new().unwrap();
         host.ip("link add bridge0 address 02:77:00:00:00:64 up type bridge mcast_snooping 0");
@@ -119,6 +119,11 @@ fn a_connection_outlives_the_reboots_of_both_machines() {
             .contains("Entering BACKUP")
     });
 
+    for machine in &machines {
+        machine.ok("systemctl restart keepalived");
+        wait_for(machine, "journalctl --unit tcpffee", "moved 1 connection");
+        client::exchange(&stream, b"no cut").unwrap();
+    }
     // Each goes down as soon as the other is up.
     for machine in &mut machines {
         machine.reboot();
@@ -131,4 +136,20 @@ fn a_connection_outlives_the_reboots_of_both_machines() {
         "tcpffee evacuate --dry-run",
         "would move 1 connection to 10.77.0.2",
     );
+
+    // Both machines are updated at once, and the other keepalived returns only after the first attempt.
+    machines[1].ok("systemctl stop keepalived");
+    machines[0].ok("systemctl --no-block restart keepalived");
+    wait_for(
+        &machines[0],
+        "journalctl --unit tcpffee --lines 20",
+        "nothing has moved",
+    );
+    machines[1].ok("systemctl start keepalived");
+    wait_for(
+        &machines[1],
+        "tcpffee evacuate --dry-run",
+        "would move 1 connection to 10.77.0.1",
+    );
+    client::exchange(&stream, b"no cut").unwrap();
 }

@@ -2,23 +2,17 @@
 //! same version again is an upgrade.
 
 use std::io::Write;
-use std::net::TcpStream;
 use std::os::unix::net::UnixListener;
 
 use tcpffee::control::{Response, UNKNOWN_COMMAND};
 
 use crate::package::deb;
-use crate::package::machine::{Machine, client_address, proxy};
+use crate::package::machine::Machine;
 use crate::support::client;
 use crate::support::wait::eventually;
 
 fn upgrade(machine: &Machine) -> String {
     machine.install(&deb::package())
-}
-
-fn connect(machine: &Machine, port: u16) -> TcpStream {
-    let greeted = machine.inside(move || client::greet(client_address(1), proxy(port)));
-    greeted.unwrap().1
 }
 
 /// Whether the main process of a unit runs the program that is installed now.
@@ -41,6 +35,7 @@ fn sandbox(machine: &Machine, unit: &str) -> String {
 #[ignore = "needs the package and a bare Debian"]
 fn open_connections_of_all_services_survive_two_upgrades() {
     let machine = Machine::installed();
+    machine.use_default_grace();
     let _servers = machine.servers();
     machine.start_instance("games", 6000);
     // One runs without being enabled, and one is enabled but stopped.
@@ -48,7 +43,7 @@ fn open_connections_of_all_services_survive_two_upgrades() {
     machine.start_instance("paused", 6200);
     machine.ok("systemctl start tcpffee@trial && systemctl stop tcpffee@paused");
     let units = ["tcpffee", "tcpffee@games", "tcpffee@trial"];
-    let streams = [5280, 6000, 6100].map(|port| connect(&machine, port));
+    let streams = [5280, 6000, 6100].map(|port| machine.connect(port));
     let lasting = |unit| {
         (
             machine.unit(
@@ -137,12 +132,17 @@ fn a_unit_with_changed_settings_asks_for_a_restart() {
     let machine = Machine::installed();
     let _servers = machine.servers();
     machine.start_instance("games", 6000);
-    let stream = connect(&machine, 6000);
-    machine.replace(
-        "/lib/systemd/system/tcpffee.service",
-        "# Put changes",
-        "# Write changes",
-    );
+    let stream = machine.connect(6000);
+    // None of these changes needs a restart.
+    for (from, to) in [
+        ("# Put changes", "# Write changes"),
+        ("Description=", "Description=old "),
+        (" remote-fs.target", ""),
+        ("RestartSec=1", "RestartSec=2"),
+        ("User=tcpffee\nGroup=tcpffee", "Group=tcpffee\nUser=tcpffee"),
+    ] {
+        machine.replace("/lib/systemd/system/tcpffee.service", from, to);
+    }
     machine.replace(
         "/lib/systemd/system/tcpffee@.service",
         "ProtectClock=yes\n",
@@ -255,8 +255,9 @@ fn a_process_that_cannot_hand_over_is_restarted_with_its_sticks() {
 #[ignore = "needs the package and a bare Debian"]
 fn a_stop_during_an_upgrade_waits_for_open_connections() {
     let machine = Machine::installed();
+    machine.use_default_grace();
     let _servers = machine.servers();
-    let stream = connect(&machine, 5280);
+    let stream = machine.connect(5280);
     // The new program starts only when systemd has begun to stop the old one.
     machine.ok("mv /usr/bin/tcpffee /usr/bin/real");
     let script = "#!/bin/sh\ntouch /run/tcpffee/begun\n\

@@ -37,6 +37,7 @@ root root 644 /usr/share/doc/tcpffee/examples/keepalived.conf
 root root 644 /usr/share/doc/tcpffee/examples/mosquitto.toml
 root root 644 /usr/share/doc/tcpffee/examples/movable.conf
 root root 644 /usr/share/doc/tcpffee/examples/redis.toml
+root root 644 /usr/share/doc/tcpffee/examples/tcpffee.toml
 root root 644 /usr/share/doc/tcpffee/examples/tls-by-name.toml
 root root 644 /usr/share/doc/tcpffee/examples/tcpffee-sysctl.conf
 root root 644 /usr/share/doc/tcpffee/examples/transparent.conf
@@ -62,9 +63,9 @@ fn installation_puts_every_file_in_place_and_starts_the_service() {
     }
     let owned =
         machine.ok("dpkg --verify tcpffee; dpkg-query --show --showformat '${Conffiles}' tcpffee");
-    for conffile in ["/etc/tcpffee/tcpffee.toml", "/etc/default/tcpffee"] {
-        assert!(owned.contains(conffile), "{conffile}: {owned}");
-    }
+    assert_eq!(owned, "", "dpkg could ask about these files");
+    assert!(machine.read("/etc/tcpffee/tcpffee.toml").len() < 1_000);
+    assert!(machine.service("After").contains("remote-fs.target"));
     // Other users can read nothing that the process writes there.
     let open = machine.ok("find /var/lib/tcpffee -perm /o=rwx");
     assert_eq!(open, "");

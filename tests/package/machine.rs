@@ -3,7 +3,7 @@
 
 use std::fs::File;
 use std::io::{self, Seek};
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
@@ -196,10 +196,10 @@ impl Machine {
         self.write(path, &text.replacen(from, to, 1));
     }
 
-    /// Installs a package, or upgrades to it.
+    /// Installs a package, or upgrades to it. A question of dpkg fails the test.
     pub fn install(&self, deb: &Path) -> String {
         std::fs::copy(deb, self.path("/tmp/package.deb")).expect("a package can be copied");
-        self.ok("dpkg --install --force-confold /tmp/package.deb")
+        self.ok("dpkg --install /tmp/package.deb")
     }
 
     /// Runs something in its network.
@@ -246,6 +246,22 @@ impl Machine {
     /// Which server answers a client of 127.0.0.0/8 with this last number at a port of the proxy.
     pub fn ask(&self, client: u8, port: u16) -> io::Result<String> {
         self.inside(move || client::ask(client_address(client), proxy(port)))
+    }
+
+    /// Opens a connection through a port of the proxy.
+    pub fn connect(&self, port: u16) -> TcpStream {
+        let greeted = self.inside(move || client::greet(client_address(1), proxy(port)));
+        greeted.unwrap().1
+    }
+
+    /// Lets a stop of the service wait for open connections as long as by default.
+    pub fn use_default_grace(&self) {
+        self.replace(
+            "/etc/tcpffee/tcpffee.toml",
+            "shutdown_grace",
+            "#shutdown_grace",
+        );
+        self.ok("tcpffee reload");
     }
 
     /// The main process of the service.

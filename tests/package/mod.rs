@@ -16,4 +16,6 @@ mod machine;
 mod remove;
 mod service;
 mod setpriv;
+mod system_updates;
+mod tarball;
 mod upgrade;

@@ -122,8 +122,8 @@ fn a_stop_waits_for_open_connections_longer_than_the_timeout_of_systemd() {
     );
     machine.replace(
         "/etc/tcpffee/tcpffee.toml",
-        "#shutdown_grace = 30",
-        "shutdown_grace = 60",
+        "shutdown_grace = 1",
+        "shutdown_grace = 60\nshutdown_delay = 3",
     );
     machine.ok("systemctl daemon-reload && systemctl reload tcpffee");
     let (_, stream) = machine
@@ -155,7 +155,7 @@ fn a_stop_that_cuts_connections_is_no_failure() {
     let _servers = machine.servers();
     machine.replace(
         "/etc/tcpffee/tcpffee.toml",
-        "#shutdown_grace = 30",
+        "shutdown_grace = 1",
         "shutdown_grace = 0.5",
     );
     machine.ok("systemctl reload tcpffee");
@@ -253,7 +253,7 @@ fn variables_of_etc_default_reach_the_service_and_the_commands() {
 fn the_drop_in_for_transparent_proxying_adds_one_capability() {
     let machine = Machine::installed();
     let file = "/etc/tcpffee/tcpffee.toml";
-    machine.replace(file, "#transparent = false", "transparent = true");
+    machine.replace(file, "[groups.0]", "[groups.0]\ntransparent = true");
     assert_ne!(machine.run("systemctl reload tcpffee").code, Some(0));
     let journal = machine.journal();
     assert!(

@@ -7,15 +7,23 @@ use crate::package::machine::{Machine, client_address, proxy};
 use crate::support::client;
 use crate::support::wait::eventually;
 
-/// A version before the tested one, with a slightly different configuration file.
+/// A version before the tested one, with the long configuration file. As until 0.3.0, dpkg owns the files in /etc.
 fn previous() -> (Unpacked, PathBuf) {
     let parts = Unpacked::new(&deb::package());
     parts.version("0.0.9-1");
-    parts.replace(
-        "etc/tcpffee/tcpffee.toml",
-        "# The configuration of tcpffee, a sticky TCP and UDP load balancer.",
-        "# The configuration of tcpffee.",
-    );
+    for (from, to) in [
+        (
+            "usr/share/doc/tcpffee/examples/tcpffee.toml",
+            "etc/tcpffee/tcpffee.toml",
+        ),
+        ("usr/share/tcpffee/tcpffee.default", "etc/default/tcpffee"),
+    ] {
+        std::fs::create_dir_all(parts.path(to).parent().unwrap()).unwrap();
+        std::fs::rename(parts.path(from), parts.path(to)).unwrap();
+        parts.replace(to, "# ", "# Old. ");
+    }
+    let conffiles = "/etc/tcpffee/tcpffee.toml\n/etc/default/tcpffee\n";
+    std::fs::write(parts.path("DEBIAN/conffiles"), conffiles).unwrap();
     let deb = parts.build();
     (parts, deb)
 }
@@ -48,7 +56,9 @@ fn an_upgrade_keeps_the_edited_configuration_and_every_client() {
         .collect();
     let pid = machine.service_pid();
 
-    let output = machine.install(&package);
+    machine.write("/etc/default/tcpffee", "RUST_LOG=info\n");
+    std::fs::copy(package, machine.path("/tmp/new.deb")).unwrap();
+    let output = machine.ok("apt-get install -y /tmp/new.deb");
     assert!(!output.contains("tcpffee: "), "{output}");
     machine.await_active();
     assert_ne!(machine.service_pid(), pid);
@@ -61,9 +71,22 @@ fn an_upgrade_keeps_the_edited_configuration_and_every_client() {
             .read("/etc/tcpffee/tcpffee.toml")
             .contains("expiration = 3600")
     );
-    // The new version's file is beside it.
-    machine.ok("grep -q 'a sticky TCP and UDP load balancer' /etc/tcpffee/tcpffee.toml.dpkg-dist");
+    assert_eq!(machine.read("/etc/default/tcpffee"), "RUST_LOG=info\n");
     assert_eq!(machine.service("UnitFileState"), "enabled");
+    machine.ok("dpkg --purge tcpffee");
+    assert_eq!(machine.ok("find /etc -name '*tcpffee*'"), "");
+}
+
+#[test]
+#[ignore = "needs the package and a bare Debian"]
+fn a_prepared_configuration_stays_and_a_deleted_one_does_not_return() {
+    let (machine, file) = (Machine::bare(), "/etc/tcpffee/tcpffee.toml");
+    machine.write(file, "# prepared\n");
+    machine.install(&deb::package());
+    assert_eq!(machine.read(file), "# prepared\n");
+    std::fs::remove_file(machine.path(file)).unwrap();
+    machine.install(&deb::package());
+    assert!(!machine.path(file).exists());
 }
 
 #[test]
