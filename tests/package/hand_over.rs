@@ -199,11 +199,18 @@ fn a_process_with_its_pid_file_elsewhere_is_found() {
         "/etc/systemd/system/tcpffee.service.d/own.conf",
         "[Service]\nEnvironment=\"NOTE=it's \\\"odd text\"\n",
     );
-    machine.ok("systemctl daemon-reload && systemctl restart tcpffee");
-    let invocation = machine.service("InvocationID");
-    let output = upgrade(&machine);
-    assert_eq!(machine.service("InvocationID"), invocation, "{output}");
-    assert!(is_up_to_date(&machine, "tcpffee"), "{output}");
+    machine.write(
+        "/etc/systemd/system/tcpffee.service.d/file.conf",
+        "[Service]\nEnvironmentFile=/etc/own\n",
+    );
+    for own in ["", "TCPFFEE_PID_PATH='/run/tcpffee/third.pid'\n"] {
+        machine.write("/etc/own", own);
+        machine.ok("systemctl daemon-reload && systemctl restart tcpffee");
+        let invocation = machine.service("InvocationID");
+        let output = upgrade(&machine);
+        assert_eq!(machine.service("InvocationID"), invocation, "{output}");
+        assert!(is_up_to_date(&machine, "tcpffee"), "{output}");
+    }
 }
 
 /// Replaces the control socket of the main service by one that answers as versions without the command

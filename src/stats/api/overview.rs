@@ -119,7 +119,7 @@ pub struct Totals {
     pub groups: u64,
     /// Number of groups that are Up.
     pub groups_up: u64,
-    /// Whether the node accepts new clients. It is `false` once the process begins to stop.
+    /// Whether the node accepts new clients. It is `false` once a stopping process has closed its listeners.
     #[serde(skip)]
     pub is_accepting: bool,
     /// Bytes that are currently buffered for slow receivers.

@@ -28,7 +28,7 @@ pub const METRICS: &[Metric<Snapshot>] = &[
     ),
     gauge(
         "tcpffee_accepting",
-        "Whether new clients are accepted; 0 while the process is stopping.",
+        "Whether new clients are accepted; 0 once a stopping process has closed its listeners.",
         |node, out| out.value(node.overview.totals.is_accepting),
     ),
     gauge(
