@@ -64,7 +64,10 @@ impl Pace {
         let time = ((now.0 / TICK_MS) << LEVEL_BITS) as u16;
         let ticks = time.wrapping_sub(self.0 - level) >> LEVEL_BITS;
         let took = Duration::from_millis(u64::from(ticks) * TICK_MS);
-        let next = if level == 0 || took < FAST {
+        let next = if level > 0 && took.is_zero() {
+            // Skip the levels between, because a very fast transfer would cost more CPU time there.
+            FREE_LEVEL
+        } else if level == 0 || took < FAST {
             FREE_LEVEL.min(level + 1)
         } else if level > 1 && took > SLOW {
             level - 1
@@ -113,4 +116,13 @@ fn reads_follow_the_speed_of_the_receiver() {
         }
         assert_eq!(pace.read_bytes(), read);
     }
+}
+
+#[test]
+fn one_very_quick_sample_ends_all_limits() {
+    let mut pace = Pace::default();
+    assert!(pace.note_sent(0, PACED_FROM, Millis(0)));
+    assert!(!pace.note_sent(PACED_FROM, 1 << 20, Millis(1)));
+    assert!(pace.note_sent(1 << 20, 2 << 20, Millis(2)));
+    assert_eq!(pace.level(), FREE_LEVEL);
 }
