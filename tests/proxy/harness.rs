@@ -18,6 +18,23 @@ fn two_blocks_do_not_share_addresses() {
 }
 
 #[test]
+fn a_block_stays_locked_until_its_test_ends() {
+    let number = AddressBlock::claim().proxy().octets()[1];
+    assert!(AddressBlock::try_claim(number.into()).is_none());
+}
+
+#[test]
+fn a_block_is_not_claimed_while_a_proxy_of_an_earlier_test_listens_in_it() {
+    let earlier_test = std::thread::spawn(|| {
+        let block = AddressBlock::claim();
+        let listener = std::net::TcpListener::bind(block.statistics(0)).unwrap();
+        (block.proxy().octets()[1], listener)
+    });
+    let (number, _listener) = earlier_test.join().unwrap();
+    assert!(AddressBlock::try_claim(number.into()).is_none());
+}
+
+#[test]
 #[ignore = "needs root"]
 fn a_test_without_the_rights_it_needs_fails_and_says_so() {
     let mut command = Command::new("setpriv");

@@ -60,19 +60,21 @@ fn a_server_that_answers_one_byte_a_second_falls() {
 }
 
 #[test]
-fn a_server_with_ten_megabytes_of_headers_falls_and_costs_no_memory() {
+fn a_server_with_a_hundred_megabytes_of_headers_falls_and_costs_no_memory() {
     let (proxy, line) = fall_of(|conn| {
         read_request(&conn.stream);
         let _ = (&*conn.stream).write_all(b"HTTP/1.1 200 OK\r\n");
         let header = format!("X: {}\r\n", "y".repeat(10_000));
-        for _ in 0..1_000 {
+        for _ in 0..10_000 {
             if (&*conn.stream).write_all(header.as_bytes()).is_err() {
                 return;
             }
         }
     });
     assert!(line.ends_with("headers larger than 64 KiB"), "{line}");
-    assert!(process::peak_resident_bytes(proxy.pid()) < 40_000_000);
+    let files = process::mapped_file_bytes(proxy.pid());
+    let peak = process::peak_resident_bytes(proxy.pid());
+    assert!(peak < files + 40_000_000, "{peak} bytes, {files} of files");
 }
 
 #[test]

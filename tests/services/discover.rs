@@ -90,7 +90,7 @@ fn thousands_of_changes_leave_nothing_behind() {
         }
         println!("memory after each round: {memory:?}");
         let (middle, last) = (memory[memory.len() / 2], memory[memory.len() - 1]);
-        assert!(last < middle + middle / 4, "{memory:?}");
+        assert!(last < middle + (10 << 20), "{memory:?}");
     });
 }
 

@@ -2,44 +2,64 @@
 //!
 //! A block is 127.N.0.0/16, for N from 1 to 250. An abstract Unix socket locks it against other
 //! threads, processes and users. Every network namespace has its own blocks.
+//!
+//! A test's proxies and servers may outlive its `AddressBlock`, so the lock stays until the test's thread ends.
 
+use std::cell::RefCell;
+use std::collections::VecDeque;
 use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{self, UnixListener};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 const BLOCKS: u32 = 250;
+/// The number of locks that a thread keeps. Without a limit, a test with many cases would use up all blocks.
+const KEPT_LOCKS: usize = 8;
 
 static CLAIMED: AtomicU32 = AtomicU32::new(0);
 
-/// 65,536 addresses, released at drop.
+thread_local! {
+    /// The locks of the blocks that this thread claimed last, newest first.
+    static LOCKS: RefCell<VecDeque<Arc<UnixListener>>> = RefCell::default();
+}
+
+/// 65,536 addresses.
 #[derive(Debug)]
 pub struct AddressBlock {
     number: u8,
-    _lock: UnixListener,
+    lock: Arc<UnixListener>,
 }
 
 impl AddressBlock {
     /// Claims a free block; waits while there is none.
     pub fn claim() -> AddressBlock {
         let first = std::process::id().wrapping_mul(7) + CLAIMED.fetch_add(1, Ordering::Relaxed);
-        super::wait::eventually_some("a free block of loopback addresses", || {
+        let block = super::wait::eventually_some("a free block of loopback addresses", || {
             (0..BLOCKS).find_map(|step| AddressBlock::try_claim((first + step) % BLOCKS + 1))
-        })
+        });
+        LOCKS.with_borrow_mut(|locks| {
+            locks.push_front(Arc::clone(&block.lock));
+            locks.truncate(KEPT_LOCKS);
+        });
+        block
     }
 
-    fn try_claim(number: u32) -> Option<AddressBlock> {
+    /// Claims the block 127.`number`.0.0/16, unless it is locked, or the proxy of an earlier test still listens in it.
+    pub fn try_claim(number: u32) -> Option<AddressBlock> {
         let name = format!("tcpffee-test-block-{number}");
         let name = net::SocketAddr::from_abstract_name(name).expect("the name is short");
-        match UnixListener::bind_addr(&name) {
-            Ok(lock) => Some(AddressBlock {
+        let block = match UnixListener::bind_addr(&name) {
+            Ok(lock) => AddressBlock {
                 number: u8::try_from(number).expect("250 fits"),
-                _lock: lock,
-            }),
-            Err(error) if error.kind() == ErrorKind::AddrInUse => None,
+                lock: Arc::new(lock),
+            },
+            Err(error) if error.kind() == ErrorKind::AddrInUse => return None,
             Err(error) => panic!("lock of block {number}: {error}"),
-        }
+        };
+        let thread = rustix::thread::gettid().as_raw_pid().cast_unsigned();
+        (!super::process::listens(thread, block.statistics(0))).then_some(block)
     }
 
     /// An address of the block.

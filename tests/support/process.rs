@@ -40,12 +40,18 @@ pub fn is_stopped(pid: u32) -> bool {
     })
 }
 
-/// Resident memory in bytes.
+/// Resident memory in bytes, without [`mapped_file_bytes`].
 pub fn resident_bytes(pid: u32) -> u64 {
-    kilobytes(pid, "VmRSS:") * 1024
+    kilobytes(pid, "RssAnon:") * 1024
 }
 
-/// The largest resident memory so far, in bytes.
+/// The resident part of the program's own file and of its libraries, in bytes. It depends on the build and
+/// on the page cache, so no test should judge it.
+pub fn mapped_file_bytes(pid: u32) -> u64 {
+    kilobytes(pid, "RssFile:") * 1024
+}
+
+/// The largest resident memory so far, in bytes, with [`mapped_file_bytes`].
 pub fn peak_resident_bytes(pid: u32) -> u64 {
     kilobytes(pid, "VmHWM:") * 1024
 }
