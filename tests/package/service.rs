@@ -123,12 +123,10 @@ fn a_stop_waits_for_open_connections_longer_than_the_timeout_of_systemd() {
     machine.replace(
         "/etc/tcpffee/tcpffee.toml",
         "shutdown_grace = 1",
-        "shutdown_grace = 60\nshutdown_delay = 3",
+        "shutdown_grace = 60",
     );
     machine.ok("systemctl daemon-reload && systemctl reload tcpffee");
-    let (_, stream) = machine
-        .inside(|| client::greet(client_address(1), proxy(5280)))
-        .unwrap();
+    let stream = machine.connect(5280);
     let begun = Instant::now();
     machine.ok("systemctl --no-block stop tcpffee");
     eventually("systemd waits", || {
@@ -146,6 +144,18 @@ fn a_stop_waits_for_open_connections_longer_than_the_timeout_of_systemd() {
     });
     assert_eq!(machine.service("Result"), "success");
     assert!(machine.journal().contains("every connection had ended"));
+
+    // systemd also waits for a `shutdown_delay` that is longer than TimeoutStopSec.
+    machine.replace(
+        "/etc/tcpffee/tcpffee.toml",
+        "shutdown_grace = 60",
+        "shutdown_grace = 1\nshutdown_delay = 4",
+    );
+    machine.ok("systemctl start tcpffee");
+    let begun = Instant::now();
+    machine.ok("systemctl stop tcpffee");
+    assert!(begun.elapsed() >= Duration::from_secs(4));
+    assert_eq!(machine.service("Result"), "success");
 }
 
 #[test]
@@ -159,9 +169,7 @@ fn a_stop_that_cuts_connections_is_no_failure() {
         "shutdown_grace = 0.5",
     );
     machine.ok("systemctl reload tcpffee");
-    let (_, stream) = machine
-        .inside(|| client::greet(client_address(1), proxy(5280)))
-        .unwrap();
+    let stream = machine.connect(5280);
     machine.ok("systemctl stop tcpffee");
     assert_eq!(machine.service("Result"), "success");
     assert_eq!(machine.service("ActiveState"), "inactive");

@@ -75,3 +75,11 @@ fn networkd_keeps_the_rules_for_transparent_proxying() {
     });
     assert_eq!(show(), before);
 }
+
+#[test]
+#[ignore = "needs the package and a bare Debian"]
+fn without_movable_addresses_a_stop_of_keepalived_waits_for_no_evacuation() {
+    let machine = Machine::installed();
+    // After failed attempts, the script would print the last error.
+    assert_eq!(machine.ok("/usr/libexec/tcpffee/services evacuate"), "");
+}

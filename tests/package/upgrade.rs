@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use crate::package::deb::{self, Unpacked};
-use crate::package::machine::{Machine, client_address, proxy};
+use crate::package::machine::Machine;
 use crate::support::client;
 use crate::support::wait::eventually;
 
@@ -95,9 +95,7 @@ fn the_old_process_continues_if_the_new_version_refuses_the_configuration() {
     let (machine, package) = running_previous();
     let _servers = machine.servers();
     let before = machine.ask(1, 5280).unwrap();
-    let (_, stream) = machine
-        .inside(|| client::greet(client_address(1), proxy(5280)))
-        .unwrap();
+    let stream = machine.connect(5280);
     let pid = machine.service_pid();
     machine.replace(
         "/etc/tcpffee/tcpffee.toml",
