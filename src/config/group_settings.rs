@@ -160,7 +160,7 @@ settings! {
         ///
         /// Choose `"reset"` if a broken server may keep its connections open.
         on_disabled: OnDisabled = Choice(OnDisabled::WORDS), Toml(r#""keep""#), r#""reset""#, Live, scope Inherited;
-        /// Time after which a Draining group's connections are closed.
+        /// Time after which a Draining group's connections are reset, also if a health check drains the group.
         drain_timeout: Option<Duration> = seconds(1, YEAR_MS), Unset("none"), "3600", Live, scope Inherited;
         /// Overrides the service's `udp_timeout` for this group.
         udp_timeout: Option<Duration> =

@@ -47,6 +47,7 @@ settings! {
         /// a server that has passed and then fails stays out of service until `tcpffee enable`.
         ///
         /// A server that comes back too early does more harm than one that comes back late.
+        /// While no group of the service is Up, one success is usually enough.
         rise: u32 =
             other("integer or string", r#"an integer from 1 to 1000, or "manual""#), Toml("5"), "2", Live,
             by table.get("rise").and_then(|it| rise(&it)).unwrap_or(DEFAULT_RISE);
@@ -296,15 +297,15 @@ settings! {
         expect_regex as "http_expect_regex": Option<Pattern> =
             text("a regular expression of 1 to 4,096 bytes", is_pattern), Unset("any body"),
             r#""green|yellow""#, Live;
-        /// Another name for `tls`.
+        /// Like `tls`, but also makes the check an HTTP check.
         tls as "http_tls": bool = Bool, Toml("false"), "true", Live;
-        /// Another name for `tls_name`.
+        /// Like `tls_name`, but also makes the check an HTTP check.
         tls_name as "http_tls_name": Option<String> =
             HOST, Unset("that of the Host header, else of the target"), r#""app.example.net""#, Live;
-        /// Another name for `tls_ca_file`.
+        /// Like `tls_ca_file`, but also makes the check an HTTP check.
         tls_ca_file as "http_tls_ca_file": Option<PathBuf> =
             FILE, Unset("the system's authorities"), r#""/etc/tcpffee/ca.pem""#, Live;
-        /// Another name for `tls_verify`.
+        /// Like `tls_verify`, but also makes the check an HTTP check.
         tls_verify as "http_tls_verify": bool = Bool, Toml("true"), "false", Live;
     }
     and {

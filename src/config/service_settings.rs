@@ -126,8 +126,8 @@ settings! {
         /// Time limit for connecting to a target. Time spent waiting for a full group (see
         /// `queue_timeout`) is not counted.
         ///
-        /// If a client has a stick and its server refuses the connection, as during a restart,
-        /// tcpffee retries for this long.
+        /// If a server refuses the connection, as during a restart, tcpffee retries for this long,
+        /// unless the client can get another group.
         connect_timeout: Duration = seconds(1, HOUR_MS), Toml("5"), "2.5", NewConnections;
         /// Close a connection after this long without data in either direction.
         ///

@@ -66,7 +66,8 @@ settings! {
         key_ipv6_prefix: u8 = integer(1, 128), Toml("128"), "64", Restart;
         /// Maximum number of sticks in the stick table.
         ///
-        /// A million sticks take at most 100 MB. `tcpffee status` warns before the table is full.
+        /// A million sticks take at most 100 MB, and nearly twice that on each node of a cluster.
+        /// `tcpffee status` warns before the table is full.
         stick_table_max_entries: usize = integer(1, 1_000_000_000), Toml("1000000"), "200000", Live;
         /// What happens to a new client when the stick table is full: it is reset, or a stick
         /// without open connections is evicted.

@@ -24,7 +24,7 @@ const SECTIONS: &[(&str, &str, &str)] = &[
     (
         "allow",
         "Limits",
-        "New connections beyond a limit are reset; open ones stay.",
+        "New connections beyond a limit are reset, unless the table says that they wait. Open ones stay.",
     ),
     (
         "accept_proxy_from",

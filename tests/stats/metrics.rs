@@ -248,7 +248,8 @@ If Prometheus scrapes a public name other than this host's own, list that name i
 A group's series have the label `service` only if the group is in a named service. For a numbered group, only
 `tcpffee_group_status` has the label `name`.
 
-Counters begin at 0 when the process starts, and continue over reloads. A metric has series for at most 1,000
+Counters begin at 0 when the process starts, and continue over reloads.
+Most also continue over upgrades. A metric has series for at most 1,000
 ports, targets or groups; the others are summed under the label value `other`, and
 `tcpffee_metrics_series_left_out` has their number. Groups that are not in the configuration are counted under
 `other` too. The group `none` stands for connections that ended before they had a group. A standalone node has no
