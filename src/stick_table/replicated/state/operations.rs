@@ -391,9 +391,13 @@ impl TableState {
     ) -> Outcome {
         let outcome = self.give_up(sender, key, version);
         if outcome == Outcome::Done {
+            let expiration_ms = self.lifetime_ms(key.ip);
             self.change_entry(key, version, false, |entry| {
                 if entry.state == EntryState::Active {
                     entry.nodes &= !sender.bit;
+                    // Renew the stick, so that only the idle check can remove it now. While the stick
+                    // was held, another node may have routed the client and not reported that yet.
+                    entry.extend(now.time, expiration_ms);
                     // These ranks show that the server has just served the client through another node.
                     let is_served = matches!(entry.visits, Visits::Once | Visits::Twice);
                     if !entry.is_held() && !is_served {

@@ -324,3 +324,22 @@ fn a_hang_up_removes_a_stick_unless_another_node_uses_it() {
         [false, true, false, true]
     );
 }
+
+#[test]
+fn a_stick_does_not_expire_when_a_hang_up_ends_its_hold() {
+    let mut log = TestLog::with_idle_checks(&config_of(&[1, 2, 3]));
+    log.state.use_version(Capability::HangUps.since());
+    let version = log.given(A, &key(1), 1).version;
+    log.hold(A, &key(1), version);
+    log.pass(2 * EXPIRATION);
+    let hung_up = Op::HungUp {
+        key: key(1),
+        version,
+    };
+    assert_eq!(log.op(A, hung_up), Outcome::Done);
+    log.pass(50);
+    // Node B routed a connection just before the hang-up, and reports it only now.
+    assert_eq!(log.hold(B, &key(1), version), Outcome::Done);
+    log.all_checked();
+    assert_eq!(log.look(&key(1)).unwrap().version, version);
+}
