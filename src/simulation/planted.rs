@@ -59,8 +59,8 @@ fn the_simulation_finds_every_mutation() {
 #[test]
 #[ignore = "takes long"]
 fn every_mutation_shows_in_a_tenth_of_its_worlds() {
-    // Use at most 300 seeds, because more would take long and hardly change the percentages.
-    let seeds = || seeds().take(300);
+    // Fewer seeds than a block say little about a share. More than 300 would take long and hardly change it.
+    let seeds = || (seeds().start..).take(seeds().count().clamp(BLOCK as usize, 300));
     let share = |fault| {
         mutation::set(Some(fault));
         let found = seeds().filter(|&seed| !world_for(fault, seed).history.violations().is_empty());

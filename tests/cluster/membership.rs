@@ -197,6 +197,11 @@ fn the_survivor_of_a_pair_names_the_command_that_lets_a_new_machine_in() {
                     .any(|it| it.contains(why) && it.contains("`tcpffee cluster form`"))
             });
         }
+        // The two logs notice the loss of their leader at different times.
+        eventually("both logs can be formed", || {
+            let plan = cluster.node(1).subcommand(&["cluster", "form"]).text;
+            plan.matches("a new cluster would be formed").count() == 2
+        });
         let formed = cluster.node(1).subcommand(&["cluster", "form", "--yes"]);
         assert_eq!(formed.code, 0, "{}", formed.text);
         cluster.wait_voters(&[1, new]);

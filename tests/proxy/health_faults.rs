@@ -21,13 +21,15 @@ use support::{
 
 const PORT: u16 = 5280;
 const QUICK: &str = "interval = 0.2\ntimeout = 0.2\nfall = 1\nrise = 1";
+/// A check that fails for another reason than its timeout, even on a busy machine.
+const PATIENT: &str = "interval = 5\ntimeout = 5\nfall = 1\nrise = 1";
 
 /// A group whose server handles checks with `serve`, and the log line of the group's new status.
-fn fall_of(serve: impl Fn(Conn) + Send + Sync + 'static) -> (Proxy, String) {
+fn fall_of(check: &str, serve: impl Fn(Conn) + Send + Sync + 'static) -> (Proxy, String) {
     let fleet = Fleet::on_ports(1, &[PORT]);
     let address = fleet.block.backend(0);
     let _server = Backend::start("server", address, &[HEALTH_PORT], serve);
-    let proxy = Proxy::start(&fleet.settings.clone().check(0, &http(QUICK)));
+    let proxy = Proxy::start(&fleet.settings.clone().check(0, &http(check)));
     let line = wait_change(&proxy, 0, 0, "Up -> Draining");
     (proxy, line)
 }
@@ -39,7 +41,7 @@ fn read_request(mut stream: &std::net::TcpStream) {
 
 #[test]
 fn a_server_that_accepts_and_never_answers_falls() {
-    let (_proxy, line) = fall_of(|conn| {
+    let (_proxy, line) = fall_of(QUICK, |conn| {
         let mut sink = Vec::new();
         let _ = (&*conn.stream).read_to_end(&mut sink);
     });
@@ -48,7 +50,7 @@ fn a_server_that_accepts_and_never_answers_falls() {
 
 #[test]
 fn a_server_that_answers_one_byte_a_second_falls() {
-    let (_proxy, line) = fall_of(|conn| {
+    let (_proxy, line) = fall_of(QUICK, |conn| {
         for byte in b"HTTP/1.1 200 OK\r\n\r\n" {
             if (&*conn.stream).write_all(&[*byte]).is_err() {
                 return;
@@ -61,7 +63,7 @@ fn a_server_that_answers_one_byte_a_second_falls() {
 
 #[test]
 fn a_server_with_a_hundred_megabytes_of_headers_falls_and_costs_no_memory() {
-    let (proxy, line) = fall_of(|conn| {
+    let (proxy, line) = fall_of(PATIENT, |conn| {
         read_request(&conn.stream);
         let _ = (&*conn.stream).write_all(b"HTTP/1.1 200 OK\r\n");
         let header = format!("X: {}\r\n", "y".repeat(10_000));
@@ -82,7 +84,7 @@ fn a_server_that_redirects_falls_and_is_not_followed() {
     let block = AddressBlock::claim();
     let elsewhere = HealthServer::start_at(block.address(9, 1), 8088);
     let place = SocketAddr::new(block.address(9, 1).into(), 8088);
-    let (_proxy, line) = fall_of(move |conn| {
+    let (_proxy, line) = fall_of(PATIENT, move |conn| {
         read_request(&conn.stream);
         let text =
             format!("HTTP/1.1 301 Moved\r\nLocation: http://{place}/\r\nContent-Length: 0\r\n\r\n");
@@ -94,13 +96,13 @@ fn a_server_that_redirects_falls_and_is_not_followed() {
 
 #[test]
 fn a_server_that_resets_or_closes_falls() {
-    let (_proxy, line) = fall_of(|conn| {
+    let (_proxy, line) = fall_of(PATIENT, |conn| {
         read_request(&conn.stream);
         let socket = socket2::SockRef::from(&*conn.stream);
         socket.set_linger(Some(Duration::ZERO)).unwrap();
     });
     assert!(line.ends_with("reset the connection"), "{line}");
-    let (_proxy, line) = fall_of(|conn| read_request(&conn.stream));
+    let (_proxy, line) = fall_of(PATIENT, |conn| read_request(&conn.stream));
     assert!(
         line.ends_with("closed the connection without an answer"),
         "{line}"
@@ -109,7 +111,7 @@ fn a_server_that_resets_or_closes_falls() {
 
 #[test]
 fn a_server_with_the_wrong_status_falls() {
-    let (_proxy, line) = fall_of(|conn| {
+    let (_proxy, line) = fall_of(PATIENT, |conn| {
         read_request(&conn.stream);
         let text = "HTTP/1.1 204 No Content\r\n\r\n";
         let _ = (&*conn.stream).write_all(text.as_bytes());
@@ -132,7 +134,8 @@ fn a_server_whose_handshakes_hang_falls() {
 #[ignore = "takes long"]
 fn a_flapping_server_changes_only_as_rise_and_fall_say() {
     for (fall, rise, expected_changes) in [(1, 1, 10), (2, 1, 0), (1, 2, 1)] {
-        let fleet = Fleet::on_ports(1, &[PORT]);
+        // A second group stays Up. Without it, one passed check would be enough.
+        let fleet = Fleet::on_ports(2, &[PORT]);
         let ward = HealthServer::start(fleet.block.backend(0));
         ward.play(&"-+".repeat(5));
         let keys = format!("interval = 0.5\ntimeout = 0.5\nfall = {fall}\nrise = {rise}");
