@@ -204,6 +204,14 @@ impl Entry {
         self.expires = self.expires.max(after(from, by_ms));
     }
 
+    /// Ends the holds of `members` (a bit mask), and keeps the stick at least until `until`. While
+    /// the stick was held, any node may have routed the client by its replica, and needs that time
+    /// to report the connection.
+    pub fn end_holds(&mut self, members: u64, until: LogTime) {
+        self.nodes &= !members;
+        self.expires = self.expires.max(until);
+    }
+
     /// Removes `members` (a bit mask) from the nodes that are connecting with a new stick. At least
     /// one such node must remain. If the member that may move the stick (`maker`) is removed, a
     /// remaining node takes over that role.

@@ -215,8 +215,7 @@ impl Entries {
         self.for_each_of(members, |entries, shard, at, slot| {
             if shard.entry(slot).holders() & members != 0 {
                 entries.change(shard, at, slot, |entry| {
-                    entry.nodes &= !members;
-                    entry.expires = entry.expires.max(until(entry));
+                    entry.end_holds(members, until(entry));
                 });
             }
         });

@@ -394,10 +394,7 @@ impl TableState {
             let expiration_ms = self.lifetime_ms(key.ip);
             self.change_entry(key, version, false, |entry| {
                 if entry.state == EntryState::Active {
-                    entry.nodes &= !sender.bit;
-                    // Renew the stick, so that only the idle check can remove it now. While the stick
-                    // was held, another node may have routed the client and not reported that yet.
-                    entry.extend(now.time, expiration_ms);
+                    entry.end_holds(sender.bit, after(now.time, expiration_ms));
                     // These ranks show that the server has just served the client through another node.
                     let is_served = matches!(entry.visits, Visits::Once | Visits::Twice);
                     if !entry.is_held() && !is_served {
@@ -473,12 +470,10 @@ impl TableState {
         let expiration_ms = self.lifetime_ms(key.ip);
         self.change_entry(key, version, true, |entry| {
             entry.note_answer();
-            entry.nodes &= !sender.bit;
             entry.extend(activity.min(now.time), expiration_ms);
-            // Keep the stick for at least five sixths of its lifetime from now. While the stick
-            // could not expire, any node may have routed the client by its replica, and may not
-            // have reported that yet.
-            entry.extend(now.time, expiration_ms - expiration_ms / 6);
+            // Keep the stick for at least five sixths of its lifetime from now.
+            let until = after(now.time, expiration_ms - expiration_ms / 6);
+            entry.end_holds(sender.bit, until);
         })
     }
 
