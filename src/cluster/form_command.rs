@@ -1,7 +1,7 @@
 //! `tcpffee cluster form`: forms a new cluster by hand.
 
 use tcpffee_raft::bootstrap::{
-    FormCluster, FormPlan, FormRequest, FormResult, GENESIS, NodeSummary, StoreContent,
+    CannotForm, FormCluster, FormPlan, FormRequest, FormResult, GENESIS, NodeSummary, StoreContent,
 };
 use tcpffee_raft::driver::Status;
 use tcpffee_raft::ids::{ClusterId, NodeId};
@@ -30,7 +30,7 @@ pub fn form(groups: &mut [FormTarget<'_>], yes: bool, reply: Reply) {
         return;
     }
     let mut lines = Vec::new();
-    let (mut possible, mut started, mut unanswered) = (0, 0, 0);
+    let (mut possible, mut started, mut left_over) = (0, 0, 0);
     for group in groups {
         let (heading, details) = match group.request(yes) {
             FormResult::Possible(plan) => {
@@ -41,9 +41,12 @@ pub fn form(groups: &mut [FormTarget<'_>], yes: bool, reply: Reply) {
                 started += 1;
                 ("forming a new cluster from this node", plan.lines())
             }
-            FormResult::Refused(plan) => ("no cluster can be formed from this node", plan.lines()),
+            FormResult::Refused(plan) => {
+                left_over += usize::from(!is_working_or_forming(&plan));
+                ("no cluster can be formed from this node", plan.lines())
+            }
             FormResult::NoAnswer(reason) => {
-                unanswered += 1;
+                left_over += 1;
                 ("no answer", vec![reason])
             }
         };
@@ -65,13 +68,29 @@ pub fn form(groups: &mut [FormTarget<'_>], yes: bool, reply: Reply) {
             for line in &lines {
                 log::warn!("  {line}");
             }
-            if unanswered > 0 {
-                let text = "only a part was formed: run the command again when all parts answer";
+            if left_over > 0 {
+                let text = "only a part was formed: run the command again, here or on the node that is named below";
                 reply.failed(text, lines);
             } else {
                 reply.done("forming a new cluster; see the log for its progress", lines);
             }
         }
+    }
+}
+
+/// Returns whether a Raft group needs no `tcpffee cluster form`. A leader counts only if it reports
+/// its own leadership, because followers still name a lost leader until their election timeout.
+fn is_working_or_forming(plan: &FormPlan) -> bool {
+    let leads = |it: &NodeSummary| match it.content {
+        Some(StoreContent::Log(log)) => log.leader == Some(it.node),
+        _ => false,
+    };
+    match plan.start {
+        Err(CannotForm::InProgress) => true,
+        Err(CannotForm::HasLeader { leader, .. }) => {
+            plan.nodes.iter().any(|it| it.node == leader && leads(it))
+        }
+        _ => false,
     }
 }
 
@@ -129,9 +148,9 @@ pub(super) fn lost_majority(status: &Status, plan: &FormPlan) -> Vec<(NodeId, &'
 #[cfg(test)]
 mod tests {
     use tcpffee_raft::bootstrap::{
-        Bootstrap, Effect, InitialCluster, LocalState, Message, NodeInfo, Start,
+        Bootstrap, Effect, InitialCluster, LocalState, LogInfo, Message, NodeInfo, Start,
     };
-    use tcpffee_raft::ids::{Incarnation, NodeTime, StoreId};
+    use tcpffee_raft::ids::{Incarnation, NodeTime, Position, StoreId};
     use tcpffee_raft::membership::Statement;
 
     use super::*;
@@ -261,6 +280,52 @@ mod tests {
             "{text}"
         );
         assert!(text.contains("a cluster is being created"), "{text}");
+    }
+
+    struct Refusing(FormPlan);
+
+    impl FormCluster for Refusing {
+        fn form_cluster(&mut self, _: FormRequest) -> FormResult {
+            FormResult::Refused(self.0.clone())
+        }
+    }
+
+    #[test]
+    fn the_command_fails_if_one_group_is_left_without_a_leader() {
+        let (cluster, leader) = (ClusterId(7), NodeId(2));
+        let log = LogInfo {
+            cluster,
+            last: Position::default(),
+            leader: Some(leader),
+        };
+        let has_leader = CannotForm::HasLeader { cluster, leader };
+        for (reason, content, exit) in [
+            (has_leader.clone(), Some(StoreContent::Log(log)), 0),
+            (has_leader.clone(), Some(StoreContent::Empty), 1),
+            (has_leader, None, 1),
+            (CannotForm::LowerId(leader), Some(StoreContent::Empty), 1),
+            (CannotForm::InProgress, None, 0),
+        ] {
+            let peer = NodeSummary {
+                node: leader,
+                content,
+                other_cluster: None,
+                same_list: true,
+            };
+            let mut sticks = two_of_three();
+            let mut health = Refusing(FormPlan {
+                here: NodeId(1),
+                nodes: vec![peer],
+                start: Err(reason),
+                losses: Vec::new(),
+            });
+            let mut groups = [
+                group("stick table", &mut sticks),
+                group("health checks", &mut health),
+            ];
+            let answer = answer(&mut groups, true);
+            assert_eq!(answer.exit, exit, "{:?}", answer.lines);
+        }
     }
 
     struct Gone;
