@@ -183,6 +183,9 @@ impl ValueType {
             ValueType::Integer { .. } | ValueType::WholeSeconds { .. } => "integer",
             ValueType::Seconds { .. } | ValueType::PerSecond { .. } => "number",
             ValueType::Choice(_) | ValueType::Text { .. } => "string",
+            ValueType::List { expected, .. } if expected.starts_with("an integer") => {
+                "integer, string or array"
+            }
             ValueType::List { .. } => "string or array",
             ValueType::Other { name, .. } => name,
         }
