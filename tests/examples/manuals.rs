@@ -11,6 +11,12 @@ fn machine() -> Machine {
     for program in ["systemctl", "journalctl"] {
         machine.stand_in(program, "");
     }
+    // The servers that an example starts in the background end with the test's process.
+    let python = format!(
+        "/usr/bin/python3 \"$@\" & tail --pid={} -f /dev/null; kill $!",
+        std::process::id()
+    );
+    machine.stand_in("python3", &python);
     let done = machine.shell(
         "groupadd tcpffee
         ip address add 10.0.0.11 dev lo
@@ -34,7 +40,7 @@ fn wait_for_servers(machine: &Machine) {
 fn the_examples_of_the_man_pages_work_as_printed() {
     let machine = machine();
     for address in ["10.0.0.11", "10.0.0.12"] {
-        machine.background(&["python3", "-m", "http.server", "--bind", address, "5280"]);
+        machine.shell(&format!("python3 -m http.server --bind {address} 5280 &"));
     }
     machine.start_service();
     eventually("both servers answer", || {
