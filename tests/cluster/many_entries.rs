@@ -15,7 +15,7 @@ const GROUPS: u32 = 4;
 const KNOWN: u32 = 1_000;
 
 /// Memory of a node without its entries: log, snapshots, buffers.
-const BASE_BYTES: u64 = 160 << 20;
+const BASE_BYTES: u64 = 130 << 20;
 /// Memory per entry, including the pages kept for a snapshot.
 const BYTES_PER_ENTRY: u64 = 500;
 
@@ -97,8 +97,9 @@ fn a_wiped_node_gets_many_entries_by_snapshot_while_keys_are_assigned() {
         raft_status.first
     );
     for node in ALL {
-        let most = process::peak_resident_bytes(cluster.node(node).process().pid());
-        println!("node {node}: VmHWM {} MB", most >> 20);
+        let pid = cluster.node(node).process().pid();
+        let most = process::peak_resident_bytes(pid) - process::mapped_file_bytes(pid);
+        println!("node {node}: at most {} MB", most >> 20);
         let allowed = BASE_BYTES + BYTES_PER_ENTRY * cluster.node(node).entries();
         assert!(
             most < allowed,

@@ -76,7 +76,7 @@ fn a_server_with_a_hundred_megabytes_of_headers_falls_and_costs_no_memory() {
     assert!(line.ends_with("headers larger than 64 KiB"), "{line}");
     let files = process::mapped_file_bytes(proxy.pid());
     let peak = process::peak_resident_bytes(proxy.pid());
-    assert!(peak < files + 40_000_000, "{peak} bytes, {files} of files");
+    assert!(peak < files + 25_000_000, "{peak} bytes, {files} of files");
 }
 
 #[test]
@@ -254,7 +254,8 @@ fn a_thousand_dead_targets_delay_no_other_check() {
         }
         assert!(changes(&proxy, 0).is_empty());
         assert!(!proxy.log.text().contains("s late"), "{}", proxy.log.text());
-        assert!(process::resident_bytes(proxy.pid()) < 150_000_000);
+        let bytes = process::resident_bytes(proxy.pid());
+        assert!(bytes < 110_000_000, "{bytes} bytes");
     });
 }
 

@@ -89,8 +89,10 @@ fn thousands_of_changes_leave_nothing_behind() {
             assert!(bytes_now < 5 * bytes / 2, "{bytes_now} bytes after {bytes}");
         }
         println!("memory after each round: {memory:?}");
-        let (middle, last) = (memory[memory.len() / 2], memory[memory.len() - 1]);
-        assert!(last < middle + (10 << 20), "{memory:?}");
+        // Only the long form judges the memory, because the heap still grows in the first five rounds.
+        if let Some(&[first, .., last]) = memory.get(5..) {
+            assert!(last < first + (10 << 20), "{memory:?}");
+        }
     });
 }
 
@@ -224,7 +226,7 @@ fn many_servers_on_a_wide_range_cost_little() {
         });
         // One target for each port would be 750,000.
         let bytes = scene.proxy.resident_bytes();
-        assert!(bytes < 120 << 20, "{bytes} bytes");
+        assert!(bytes < 60 << 20, "{bytes} bytes");
     });
 }
 
