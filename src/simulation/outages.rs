@@ -17,9 +17,11 @@ pub const ALONE_MS: u64 = 3_500;
 const REJOIN_MS: u64 = 2_500;
 pub const FOREVER: u64 = 1 << 40;
 
-/// Runs a cluster of two or three nodes through three random outages, and returns it. Clients use
-/// one virtual IP, except during some of the outages.
-pub fn after_outages(seed: u64) -> World {
+pub const ALL_KINDS: &[fn(&mut World)] = &[lose_all_but_one, cut_power, divide, fill_disk];
+
+/// Runs a cluster of two or three nodes through three random outages of these `kinds`, and returns
+/// it. Clients use one virtual IP, except during some of the outages.
+pub fn after_outages(seed: u64, kinds: &[fn(&mut World)]) -> World {
     let mut rng = Rng::new(seed);
     let odds = Odds {
         // Mostly choose a value below `expiration`, so that sticks are still valid when a node
@@ -38,12 +40,7 @@ pub fn after_outages(seed: u64) -> World {
     world.traffic = Some(0);
     world.run(2_000);
     for _ in 0..3 {
-        let outage: fn(&mut World) = match rng.below(4) {
-            0 => lose_all_but_one,
-            1 => cut_power,
-            2 => divide,
-            _ => fill_disk,
-        };
+        let outage = rng.pick(kinds);
         outage(&mut world);
         await_rejoin(&mut world);
         let host = world.some_host();
@@ -60,7 +57,7 @@ fn others(world: &World, host: usize) -> Vec<usize> {
 }
 
 /// Runs until the nodes have rejoined. After repeated outages, they first watch the link.
-fn await_rejoin(world: &mut World) {
+pub fn await_rejoin(world: &mut World) {
     for _ in 0..120 {
         if world.hosts.iter().any(|it| it.node.speed().is_unsteady) {
             world.run(100);
@@ -151,7 +148,7 @@ fn divide(world: &mut World) {
 
 /// Fills one node's disk and switches the other nodes off. Later frees the disk, and restarts the
 /// surviving node some time after that.
-fn fill_disk(world: &mut World) {
+pub fn fill_disk(world: &mut World) {
     let survivor = world.some_host();
     let (full_ms, later_ms) = (
         world.rng.between(ALONE_MS, 8_000),
@@ -174,7 +171,7 @@ fn fill_disk(world: &mut World) {
 fn clients_keep_their_servers_through_outages_of_all_kinds() {
     let (mut visits, mut refused, mut alone) = (0, 0, 0);
     for seed in seeds() {
-        let mut world = after_outages(seed);
+        let mut world = after_outages(seed, ALL_KINDS);
         assert_no_violation(seed, &world);
         (visits, refused) = (
             visits + world.history.visits(),

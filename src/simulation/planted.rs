@@ -3,7 +3,7 @@
 use tcpffee_test_support::scaled;
 
 use super::mutation::{self, Mutation};
-use super::outages::after_outages;
+use super::outages::{ALL_KINDS, after_outages, fill_disk};
 use super::slowness::{Trouble, after_trouble};
 use super::storms::{CHANGES, CROWDED, PAUSES, SWITCHES, after_storm};
 use super::verdicts::{self, after_failures};
@@ -20,7 +20,8 @@ fn world_for(fault: Mutation, seed: u64) -> World {
         ChecksNothing => after_storm(seed, CROWDED),
         RelaysWithoutLease | RelaysByLostEntries => after_storm(seed, SWITCHES),
         EndsOrdersOfRemoved => after_storm(seed, CHANGES),
-        ServesBeforeClaims | HashesNumbers | ForgetsFailedWrites => after_outages(seed),
+        ServesBeforeClaims | HashesNumbers => after_outages(seed, ALL_KINDS),
+        ForgetsFailedWrites => after_outages(seed, &[fill_disk]),
         ForgetsFallsInUpgrade => after_failures(seed, true, &[verdicts::fail_in_upgrade]),
         ForgetsPassesInRestart => after_failures(seed, true, &[verdicts::fail_in_restart]),
         DelaysLostReleases => after_failures(seed, false, &[verdicts::fail_and_lose_releases]),

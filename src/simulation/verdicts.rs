@@ -9,7 +9,7 @@ use tcpffee_test_support::rng::Rng;
 
 use super::files::Server;
 use super::odds::{CALM, Odds};
-use super::outages::{ALONE_MS, FOREVER};
+use super::outages::{ALONE_MS, FOREVER, await_rejoin};
 use super::servers::Outage;
 use super::votes::Blocked;
 use super::world::{HIT_LEASE_MS, World};
@@ -82,6 +82,10 @@ pub fn after_failures(seed: u64, holds: bool, episodes: &[Episode]) -> World {
         world.run(1_000);
         for server in Server::IN_FILES {
             expect_up(&mut world, server, VERDICT_MS);
+        }
+        // Begin each episode with a whole cluster, because a lone node goes by its own check results.
+        if world.hosts.iter().any(|it| it.node.phase().is_alone()) {
+            await_rejoin(&mut world);
         }
     }
     world
