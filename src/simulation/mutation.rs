@@ -14,8 +14,8 @@ pub enum Mutation {
     HitsWhileMoving,
     /// The node starts relaying without checking the stick again after the connect.
     BeginsUnchecked,
-    /// A lookup has shown that open connections keep a stick from expiring. The node keeps relying
-    /// on that, although those connections may have ended since.
+    /// A lookup or the replica has shown that open connections keep a stick from expiring. The node
+    /// keeps relying on that, although those connections may have ended since.
     TrustsOldHolds,
     /// The node assigns groups to new clients without going through the Raft log.
     SkipsTheLog,

@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use tcpffee_raft::proposals::ProposalError;
 
-use super::odds::CALM;
+use super::mutation::{self, Mutation};
+use super::odds::{CALM, STORMY};
 use super::outages::{ALONE_MS, FOREVER};
 use super::world::{EXPIRATION_MS, World, decoded};
 use crate::stick_table::replicated::node::{LINK_TRIAL, Node, Phase};
@@ -195,4 +196,24 @@ fn a_release_that_gets_lost_is_repeated_before_the_next_regular_report() {
         world.run(250);
         assert!(!is_held(&world), "{later_ms}");
     }
+}
+
+#[test]
+fn a_hold_is_not_trusted_while_its_release_waits_for_a_hanging_disk() {
+    let routes_at_once = |fault| {
+        mutation::set(fault);
+        let mut world = World::new(0, 2, 0, STORMY.without_faults());
+        world.run(1_000);
+        world.open(0, CLIENT);
+        world.run(2 * EXPIRATION_MS);
+        world.slow_disk(0, FOREVER, FOREVER);
+        world.close_all(0);
+        // The stick expires in the part of the log that is not committed yet.
+        world.run(EXPIRATION_MS + 500);
+        let seen = world.hosts[NODE].replica.stick(key(CLIENT)).unwrap();
+        assert_eq!(seen.expires, HELD);
+        ask(&world, Node::route).is_some()
+    };
+    assert!(routes_at_once(Some(Mutation::TrustsOldHolds)));
+    assert!(!routes_at_once(None));
 }

@@ -21,6 +21,7 @@ use crate::config::NoQuorum;
 use crate::groups::{FirstCheck, GroupRegistry, Groups, StickId};
 use crate::net::address::Port;
 use crate::stick_table::replicated::agreed::Agreed;
+use crate::stick_table::replicated::entry::after;
 use crate::stick_table::replicated::replica::{HELD, Replica, ReplicaEntry};
 use crate::stick_table::route::Route;
 use crate::stick_table::{GroupPast, KeyRef, Refusal};
@@ -162,8 +163,14 @@ impl Context {
         // Do not rely on a stick during its idle check, because the log may evict or reassign it.
         let is_being_checked = seen.asked_at != Index(0);
         let expiration_ms = agreed.expiration_ms_of(key.ip.service());
+        // Treat a held stick as renewed by the last applied log entry, because the next entry may end
+        // the hold. Leases keep arriving while slow disks delay that entry's commit.
+        let expires = match seen.expires {
+            HELD if !mutated!(TrustsOldHolds) => after(self.replica.time(), expiration_ms),
+            expires => expires,
+        };
         let is_leased = is_registered
-            && (self.lease.may_hit(now, seen.expires, expiration_ms) || mutated!(HitsWithoutLease));
+            && (self.lease.may_hit(now, expires, expiration_ms) || mutated!(HitsWithoutLease));
         let outlives_wait = || {
             let left_ms = seen.expires.0.saturating_sub(self.lease.latest_time(now).0);
             left_ms >= self.policy.load().no_quorum_after_ms.min(expiration_ms / 2)
