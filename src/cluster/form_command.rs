@@ -1,5 +1,7 @@
 //! `tcpffee cluster form`: forms a new cluster by hand.
 
+use std::time::{Duration, Instant};
+
 use tcpffee_raft::bootstrap::{
     CannotForm, FormCluster, FormPlan, FormRequest, FormResult, GENESIS, NodeSummary, StoreContent,
 };
@@ -7,7 +9,11 @@ use tcpffee_raft::driver::Status;
 use tcpffee_raft::ids::{ClusterId, NodeId};
 use tcpffee_raft::transport::LinkState;
 
+use super::raft_group::RaftMember;
 use crate::control::Reply;
+
+/// How long the command waits for a leader to renew this node's lease.
+const LEASE_WAIT: Duration = Duration::from_secs(1);
 
 /// One Raft group on which `tcpffee cluster form` acts.
 pub struct FormTarget<'a> {
@@ -69,7 +75,7 @@ pub fn form(groups: &mut [FormTarget<'_>], yes: bool, reply: Reply) {
                 log::warn!("  {line}");
             }
             if left_over > 0 {
-                let text = "only a part was formed: run the command again, here or on the node that is named below";
+                let text = "only a part was formed: run the command again in a few seconds, here or on the node named below";
                 reply.failed(text, lines);
             } else {
                 reply.done("forming a new cluster; see the log for its progress", lines);
@@ -78,19 +84,35 @@ pub fn form(groups: &mut [FormTarget<'_>], yes: bool, reply: Reply) {
     }
 }
 
-/// Returns whether a Raft group needs no `tcpffee cluster form`. A leader counts only if it reports
-/// its own leadership, because followers still name a lost leader until their election timeout.
 fn is_working_or_forming(plan: &FormPlan) -> bool {
-    let leads = |it: &NodeSummary| match it.content {
-        Some(StoreContent::Log(log)) => log.leader == Some(it.node),
-        _ => false,
-    };
-    match plan.start {
-        Err(CannotForm::InProgress) => true,
-        Err(CannotForm::HasLeader { leader, .. }) => {
-            plan.nodes.iter().any(|it| it.node == leader && leads(it))
+    matches!(
+        plan.start,
+        Err(CannotForm::InProgress | CannotForm::HasLeader { .. })
+    )
+}
+
+impl FormCluster for RaftMember {
+    /// Passes the request to Raft, but accepts a leader as an obstacle only if it renews this node's
+    /// lease. A leader that is dead, or has lost its majority, is still named until a timeout ends.
+    fn form_cluster(&mut self, request: FormRequest) -> FormResult {
+        let before = self.handle.with_status(|it| it.lease_until);
+        let deadline = Instant::now() + LEASE_WAIT;
+        loop {
+            let result = self.handle.form_cluster(request);
+            let has_leader = matches!(&result, FormResult::Refused(plan)
+                if matches!(plan.start, Err(CannotForm::HasLeader { .. })));
+            // A node outside the cluster gets no lease, so it must rely on its peers' reports.
+            let is_confirmed = |it: &Status| it.cluster.is_none() || it.lease_until > before;
+            if !has_leader || self.handle.with_status(is_confirmed) {
+                return result;
+            }
+            if Instant::now() >= deadline {
+                return FormResult::NoAnswer(
+                    "its leader has not renewed this node's lease".to_owned(),
+                );
+            }
+            std::thread::sleep(LEASE_WAIT / 20);
         }
-        _ => false,
     }
 }
 
@@ -148,9 +170,9 @@ pub(super) fn lost_majority(status: &Status, plan: &FormPlan) -> Vec<(NodeId, &'
 #[cfg(test)]
 mod tests {
     use tcpffee_raft::bootstrap::{
-        Bootstrap, Effect, InitialCluster, LocalState, LogInfo, Message, NodeInfo, Start,
+        Bootstrap, Effect, InitialCluster, LocalState, Message, NodeInfo, Start,
     };
-    use tcpffee_raft::ids::{Incarnation, NodeTime, Position, StoreId};
+    use tcpffee_raft::ids::{Incarnation, NodeTime, StoreId};
     use tcpffee_raft::membership::Statement;
 
     use super::*;
@@ -293,29 +315,15 @@ mod tests {
     #[test]
     fn the_command_fails_if_one_group_is_left_without_a_leader() {
         let (cluster, leader) = (ClusterId(7), NodeId(2));
-        let log = LogInfo {
-            cluster,
-            last: Position::default(),
-            leader: Some(leader),
-        };
-        let has_leader = CannotForm::HasLeader { cluster, leader };
-        for (reason, content, exit) in [
-            (has_leader.clone(), Some(StoreContent::Log(log)), 0),
-            (has_leader.clone(), Some(StoreContent::Empty), 1),
-            (has_leader, None, 1),
-            (CannotForm::LowerId(leader), Some(StoreContent::Empty), 1),
-            (CannotForm::InProgress, None, 0),
+        for (reason, exit) in [
+            (CannotForm::HasLeader { cluster, leader }, 0),
+            (CannotForm::InProgress, 0),
+            (CannotForm::LowerId(leader), 1),
         ] {
-            let peer = NodeSummary {
-                node: leader,
-                content,
-                other_cluster: None,
-                same_list: true,
-            };
             let mut sticks = two_of_three();
             let mut health = Refusing(FormPlan {
                 here: NodeId(1),
-                nodes: vec![peer],
+                nodes: Vec::new(),
                 start: Err(reason),
                 losses: Vec::new(),
             });

@@ -324,7 +324,7 @@ impl Cluster {
         let members = [&mut self.stick_table, &mut self.healthchecks];
         act(&mut members.map(|member| FormTarget {
             name: member.group.name(),
-            raft: &mut member.handle,
+            raft: member,
             hosts: peer_hosts(&config.peers).into_iter().collect(),
         }))
     }

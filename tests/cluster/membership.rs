@@ -175,6 +175,26 @@ fn a_running_machine_of_a_pair_is_replaced() {
 
 #[test]
 #[ignore = "takes long, needs root"]
+fn cluster_form_right_after_a_loss_succeeds_only_if_both_logs_work() {
+    for (survivor, lost) in [(1, 2), (2, 1)] {
+        let (mut cluster, known) = pair_with_clients();
+        cluster.kill(&[lost]);
+        eventually("the command succeeds", || {
+            let node = cluster.node(survivor);
+            node.subcommand(&["cluster", "form", "--yes"]).code == 0
+        });
+        eventually("both logs have a leader", || {
+            let plan = cluster.node(survivor).subcommand(&["cluster", "form"]).text;
+            ["stick table", "health checks"]
+                .iter()
+                .all(|log| plan.contains(&format!("{log}: no cluster can be formed")))
+        });
+        assert_known(&mut cluster, &known, &[survivor]);
+    }
+}
+
+#[test]
+#[ignore = "takes long, needs root"]
 fn the_survivor_of_a_pair_names_the_command_that_lets_a_new_machine_in() {
     for (new, why) in [(3, "is not in [[peers]]"), (2, "has lost its log")] {
         let (mut cluster, known) = pair_with_clients();
