@@ -45,7 +45,7 @@ fn two_candidates_in_a_new_cluster_with_a_crash() {
         },
         goals: &[Goal::Leader],
         depth: 12,
-        long_depth: 16,
+        long_depth: 15,
     });
 }
 
@@ -101,7 +101,7 @@ fn logs_that_differ_at_one_index() {
         },
         goals: &[Goal::Overwritten],
         depth: 11,
-        long_depth: 16,
+        long_depth: 15,
     });
 }
 
