@@ -112,7 +112,7 @@ impl Scene {
         self
     }
 
-    /// Starts the guide's keepalived on all nodes. Without its script, which a busy machine may fail.
+    /// Starts the guide's keepalived on all nodes. With `has_script`, it also tracks readiness.
     fn with_keepalived(mut self, has_script: bool) -> Scene {
         for &number in &self.nodes {
             let node = self.cluster.node(number);
@@ -130,6 +130,9 @@ impl Scene {
             );
             let six = "virtual_ipaddress_excluded {\nfd77::200/64\n}\nvirtual_ipaddress {";
             text = changed(&text, "virtual_ipaddress {", six);
+            // In an emulated machine, curl can need more than the guide's 2 s just to start.
+            text = changed(&text, "-m 1 ", "-m 20 ");
+            text = changed(&text, "timeout 2\n", "timeout 20\n");
             if !has_script {
                 text = changed(&text, "    track_script {\n        tcpffee\n    }\n", "");
             }
