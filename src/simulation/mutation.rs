@@ -14,9 +14,11 @@ pub enum Mutation {
     HitsWhileMoving,
     /// The node starts relaying without checking the stick again after the connect.
     BeginsUnchecked,
-    /// A lookup or the replica has shown that open connections keep a stick from expiring. The node
-    /// keeps relying on that, although those connections may have ended since.
+    /// A lookup has shown that open connections keep a stick from expiring. The node keeps relying
+    /// on that, although those connections may have ended since.
     TrustsOldHolds,
+    /// The node relies on a held stick of its replica, however far the replica is behind the log.
+    TrustsLateReplica,
     /// The node assigns groups to new clients without going through the Raft log.
     SkipsTheLog,
     /// The node mistakes a pause of its own process for a time in which the other nodes were
@@ -69,7 +71,7 @@ pub enum Mutation {
 impl Mutation {
     /// The planted bugs that random simulation runs must detect. [`Mutation::ForgetsSenders`] is
     /// left out, because it breaks no promise that the history checks; a flood test in `unanswered`
-    /// detects that bug.
+    /// detects that bug. [`Mutation::TrustsLateReplica`] shows too rarely, and has a test in `races`.
     pub const IN_RANDOM_WORLDS: [Mutation; 25] = [
         Mutation::HitsWithoutLease,
         Mutation::HitsProvisional,

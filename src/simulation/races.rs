@@ -214,6 +214,6 @@ fn a_hold_is_not_trusted_while_its_release_waits_for_a_hanging_disk() {
         assert_eq!(seen.expires, HELD);
         ask(&world, Node::route).is_some()
     };
-    assert!(routes_at_once(Some(Mutation::TrustsOldHolds)));
+    assert!(routes_at_once(Some(Mutation::TrustsLateReplica)));
     assert!(!routes_at_once(None));
 }

@@ -166,7 +166,7 @@ impl Context {
         // Treat a held stick as renewed by the last applied log entry, because the next entry may end
         // the hold. Leases keep arriving while slow disks delay that entry's commit.
         let expires = match seen.expires {
-            HELD if !mutated!(TrustsOldHolds) => after(self.replica.time(), expiration_ms),
+            HELD if !mutated!(TrustsLateReplica) => after(self.replica.time(), expiration_ms),
             expires => expires,
         };
         let is_leased = is_registered
