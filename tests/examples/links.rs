@@ -16,9 +16,9 @@ fn anchors(text: &str) -> Vec<String> {
     headings.map(anchor).collect()
 }
 
-fn exists(page: &str, link: &str) -> bool {
+fn exists(page: &Path, link: &str) -> bool {
     let (file, anchor) = link.split_once('#').unwrap_or((link, ""));
-    let mut path = Path::new(env!("CARGO_MANIFEST_DIR")).join(page);
+    let mut path = page.to_owned();
     if !file.is_empty() {
         path.set_file_name(file);
     }
@@ -28,17 +28,21 @@ fn exists(page: &str, link: &str) -> bool {
     std::fs::read_to_string(path).is_ok_and(|text| anchors(&text).contains(&anchor.to_owned()))
 }
 
+/// Returns the relative links of a page whose file or heading does not exist.
+pub fn broken_links(page: &Path) -> Vec<String> {
+    let text = std::fs::read_to_string(page).unwrap();
+    (text.split("](").skip(1))
+        .map(|rest| rest.split_once(')').unwrap().0)
+        .filter(|link| !link.contains("://") && !exists(page, link))
+        .map(|link| format!("{}: {link}", page.display()))
+        .collect()
+}
+
 #[test]
 fn every_link_leads_to_a_file_and_a_heading() {
-    let mut broken = Vec::new();
-    for page in pages().into_iter().chain(["CHANGELOG.md".to_owned()]) {
-        for rest in read(&page).split("](").skip(1) {
-            let (link, _) = rest.split_once(')').unwrap();
-            if !link.contains("://") && !exists(&page, link) {
-                broken.push(format!("{page}: {link}"));
-            }
-        }
-    }
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let pages = pages().into_iter().chain(["CHANGELOG.md".to_owned()]);
+    let broken: Vec<_> = pages.flat_map(|it| broken_links(&root.join(it))).collect();
     assert!(broken.is_empty(), "{broken:#?}");
 }
 

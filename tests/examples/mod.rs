@@ -8,7 +8,7 @@
 mod cluster;
 mod console;
 mod guides;
-mod links;
+pub(crate) mod links;
 mod manuals;
 pub mod page;
 mod stage;

@@ -1,7 +1,8 @@
-//! Debian's own checks of the package.
+//! Checks of the package's files, without installing it.
 
 use std::process::Command;
 
+use crate::examples::links::broken_links;
 use crate::package::deb;
 
 #[test]
@@ -16,4 +17,18 @@ fn lintian_reports_nothing() {
     command.args(["--fail-on", "error,warning"]);
     let output = deb::succeed(command.arg(package));
     assert_eq!(output, "");
+}
+
+#[test]
+#[ignore = "needs the package and a bare Debian"]
+fn the_installed_manual_has_no_broken_links() {
+    let package = deb::Unpacked::new(&deb::package());
+    let manual = package.path("usr/share/doc/tcpffee");
+    let broken: Vec<_> = (manual.join("docs").read_dir().unwrap())
+        .map(|entry| entry.unwrap().path())
+        .filter(|path| path.extension().is_some_and(|it| it == "md"))
+        .chain([manual.join("README.md")])
+        .flat_map(|page| broken_links(&page))
+        .collect();
+    assert!(broken.is_empty(), "{broken:#?}");
 }
