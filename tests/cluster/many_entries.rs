@@ -126,7 +126,7 @@ fn a_wiped_node_gets_many_entries_by_snapshot_while_keys_are_assigned() {
 #[test]
 #[ignore = "takes long, needs root"]
 fn known_clients_keep_their_servers_while_an_upgraded_node_reads_many_entries() {
-    wait_at_upgrades(scaled(50_000, 1_000_000));
+    wait_at_upgrades(scaled(50_000, 1_000_000), 1);
 }
 
 mod speed {
@@ -139,14 +139,14 @@ mod speed {
         if cfg!(debug_assertions) {
             cannot_run("its limit is for an optimised build: add --release");
         }
-        let [few, many] = [KNOWN, 1_000_000].map(wait_at_upgrades);
+        let [few, many] = [KNOWN, 1_000_000].map(|count| wait_at_upgrades(count, 3));
         println!("known clients wait {few:?} with {KNOWN} entries, and {many:?} with a million");
         assert!(many <= few * 2);
     }
 }
 
-/// The longest wait of a known client during an upgrade: the median of three.
-fn wait_at_upgrades(count: u32) -> Duration {
+/// The longest wait of a known client during an upgrade: the median of `rounds` upgrades of each node.
+fn wait_at_upgrades(count: u32, rounds: usize) -> Duration {
     // The fallback must not choose for clients whose entries are not read yet.
     let config = ClusterConfig::new(&ALL, GROUPS)
         .with(|settings| settings.unset("no_quorum"))
@@ -156,7 +156,7 @@ fn wait_at_upgrades(count: u32) -> Duration {
     let mut load = ClientLoad::new(KNOWN, &ALL);
     load.timeout = Duration::from_secs(20);
     cluster.start_clients(load);
-    let upgrades = ALL.map(|node| {
+    let upgrades = ALL.repeat(rounds).into_iter().map(|node| {
         cluster.wait_served();
         let from = cluster.timeline.now();
         cluster.node_mut(node).upgrade();
@@ -167,13 +167,15 @@ fn wait_at_upgrades(count: u32) -> Duration {
         });
         upgrade
     });
+    let upgrades: Vec<_> = upgrades.collect();
     cluster.wait_served();
     cluster.assert_one_group_per_key();
     let results = cluster.history().results;
     let unserved: Vec<_> = results.iter().filter(|it| !it.is_served()).collect();
     assert!(unserved.is_empty(), "{unserved:?}");
-    let mut waits =
-        upgrades.map(|it| longest(results.iter().filter(|one| it.contains(&one.started))));
+    let mut waits: Vec<_> = (upgrades.iter())
+        .map(|it| longest(results.iter().filter(|one| it.contains(&one.started))))
+        .collect();
     waits.sort_unstable();
-    waits[1]
+    waits[waits.len() / 2]
 }
