@@ -13,6 +13,9 @@ use crate::stick_table::shares::Share;
 use crate::stick_table::store::SHARDS;
 use crate::stick_table::{Cursor, Visits};
 
+/// Dropped [`ExpiryOrders`] with at least this many sticks are freed by another thread.
+const MANY_STICKS: u64 = 50_000;
+
 /// The class of a stick for eviction. A full table evicts sticks of lower rank first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum EvictionRank {
@@ -105,6 +108,20 @@ struct Order {
     /// A lower bound for the expiry times in `by_rank`. It is only an optimisation, and may differ
     /// between nodes.
     not_before: LogTime,
+}
+
+impl Drop for ExpiryOrders {
+    /// Frees the orders of a large table in the background, because new connections wait during an
+    /// upgrade until the old process has dropped its state machine.
+    fn drop(&mut self) {
+        let sticks = |it: &Order| it.share.answered + it.share.unanswered;
+        if self.0.values().map(sticks).sum::<u64>() >= MANY_STICKS {
+            let orders = std::mem::take(&mut self.0);
+            let thread = std::thread::Builder::new().name("free-table".to_owned());
+            // Ignore a failure to spawn the thread: `spawn` then frees the orders itself.
+            let _ = thread.spawn(move || drop(orders));
+        }
+    }
 }
 
 impl ExpiryOrders {

@@ -11,19 +11,15 @@ const RUN_VALUES: usize = 128;
 /// The number of values by which the capacity of a run (one sorted vector of the set) grows.
 const SPARE_VALUES: usize = 16;
 
-/// The number of runs from which a dropped set is freed by another thread. Freeing them takes some
-/// milliseconds.
-const MANY_RUNS: usize = 1024;
-
 #[derive(Debug)]
-pub(super) struct SortedSet<T: Send + 'static> {
+pub(super) struct SortedSet<T> {
     /// The values, split into sorted vectors called runs. A run's key is at most its first value,
     /// and greater than all values of earlier runs. The first run has the key `None`, and is the
     /// only run that may be empty.
     runs: BTreeMap<Option<T>, Vec<T>>,
 }
 
-impl<T: Copy + Ord + Send> Default for SortedSet<T> {
+impl<T: Copy + Ord> Default for SortedSet<T> {
     fn default() -> SortedSet<T> {
         SortedSet {
             runs: [(None, Vec::new())].into(),
@@ -31,20 +27,7 @@ impl<T: Copy + Ord + Send> Default for SortedSet<T> {
     }
 }
 
-impl<T: Send> Drop for SortedSet<T> {
-    /// Frees a large set in the background. In an upgrade, new connections wait until the old process
-    /// has dropped its stick table.
-    fn drop(&mut self) {
-        if self.runs.len() >= MANY_RUNS {
-            let runs = std::mem::take(&mut self.runs);
-            let thread = std::thread::Builder::new().name("free-table".to_owned());
-            // Ignore a failure to spawn the thread: `spawn` then frees the runs itself.
-            let _ = thread.spawn(move || drop(runs));
-        }
-    }
-}
-
-impl<T: Copy + Ord + Send> SortedSet<T> {
+impl<T: Copy + Ord> SortedSet<T> {
     pub fn insert(&mut self, value: T) {
         let (_, run) = self.run_of(value);
         let Err(at) = run.binary_search(&value) else {
