@@ -71,7 +71,8 @@ pub enum Mutation {
 impl Mutation {
     /// The planted bugs that random simulation runs must detect. [`Mutation::ForgetsSenders`] is
     /// left out, because it breaks no promise that the history checks; a flood test in `unanswered`
-    /// detects that bug. [`Mutation::TrustsLateReplica`] shows too rarely, and has a test in `races`.
+    /// detects that bug. [`Mutation::TrustsLateReplica`] is left out because random runs rarely
+    /// detect it; a test in `races` does.
     pub const IN_RANDOM_WORLDS: [Mutation; 25] = [
         Mutation::HitsWithoutLease,
         Mutation::HitsProvisional,

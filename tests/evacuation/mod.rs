@@ -112,7 +112,8 @@ impl Scene {
         self
     }
 
-    /// Starts the guide's keepalived on all nodes. With `has_script`, it also tracks readiness.
+    /// Starts the guide's keepalived on all nodes. With `has_script`, a node that is not ready gives
+    /// up the address, which a busy machine can cause.
     fn with_keepalived(mut self, has_script: bool) -> Scene {
         for &number in &self.nodes {
             let node = self.cluster.node(number);

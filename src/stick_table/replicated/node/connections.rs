@@ -219,7 +219,7 @@ impl Connections {
         // Require a quarter of the stick's lifetime to be left, because in the last quarter a stick
         // may be evicted without asking the nodes. Normally that much is left: a connection starts
         // with at least half of the lifetime, and this node reports the connection within a sixth
-        // of it. Unlike a new connection, an open one trusts a held stick however late the replica is.
+        // of it. A held stick has no expiry, so it passes however far the replica is behind the log.
         // Otherwise hanging disks would pause all open connections.
         let expires = LogTime(seen.expires.0.saturating_sub(in_ms(VALID_FOR)));
         let now = self.cx.runtime.boot_time();
