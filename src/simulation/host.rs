@@ -9,6 +9,7 @@ use std::time::Duration;
 use tcpffee_raft::ids::{Index, NodeId};
 use tcpffee_raft::lease::LeaseWriter;
 use tcpffee_raft::machine::StateMachine;
+use tcpffee_raft::message::LeaseGrant;
 
 use super::clients::Connection;
 use super::files::{File, MemoryDisk, Server};
@@ -79,7 +80,9 @@ pub struct Host {
     pub node: Arc<Node>,
     pub replica: Arc<Replica>,
     pub state: Box<dyn StateMachine>,
-    pub lease: LeaseWriter,
+    lease: LeaseWriter,
+    /// A granted lease that waits until this node has applied the log up to its commit index.
+    pending_lease: Option<LeaseGrant>,
     pub tick: TickState,
     pub link: Arc<GroupLink>,
     pub proxy: TestProxy,
@@ -210,6 +213,7 @@ impl Host {
             node,
             replica,
             lease,
+            pending_lease: None,
             tick: TickState::default(),
             link,
             synced: Index(0),
@@ -224,6 +228,21 @@ impl Host {
             connections: BTreeMap::new(),
             queued: BTreeSet::new(),
             kept: BTreeMap::new(),
+        }
+    }
+
+    /// Accepts a lease from the leader, unless an unexpired earlier lease is still pending. A real
+    /// Raft node follows the same rule.
+    pub fn accept_lease(&mut self, grant: LeaseGrant, now: u64) {
+        let is_unexpired = |it: &LeaseGrant| it.stamp.0 + HIT_LEASE_MS > now;
+        self.pending_lease = self.pending_lease.filter(is_unexpired).or(Some(grant));
+        self.activate_lease();
+    }
+
+    /// Starts using the pending lease, if this node has applied the log up to its commit index.
+    pub fn activate_lease(&mut self) {
+        if let Some(grant) = self.pending_lease.take_if(|it| it.commit.0 <= self.applied) {
+            self.lease.granted(grant);
         }
     }
 

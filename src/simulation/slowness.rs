@@ -174,6 +174,17 @@ fn disks_of_50_ms_are_no_trouble_and_with_refuse_a_slow_majority_serves() {
 }
 
 #[test]
+fn a_node_that_lags_at_a_heartbeat_has_its_lease_as_soon_as_it_has_caught_up() {
+    let mut world = with_known_clients(0, 3, ODDS);
+    world.cut(1, 2_000);
+    world.hosts[1].slow_until = u64::MAX;
+    world.run(2_200);
+    assert!(!world.hosts[1].node.has_lease());
+    world.apply_log(1, world.hosts[0].applied);
+    assert!(world.hosts[1].node.has_lease());
+}
+
+#[test]
 fn many_elections_make_no_node_of_three_serve_alone() {
     let mut world = with_known_clients(0, 3, ODDS);
     for _ in 0..6 {

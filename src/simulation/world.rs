@@ -391,13 +391,12 @@ impl World {
             // Backdate the lease's timestamp by a round trip between the node and the leader.
             let stamp = self.now - self.rng.below(40);
             host.machine.lease_until = host.machine.lease_until.max(self.now + LEASE_LIMIT_MS);
-            if self.committed <= host.applied {
-                host.lease.granted(LeaseGrant {
-                    stamp: NodeTime(stamp),
-                    time: LogTime(self.log_time),
-                    commit: Index(self.committed),
-                });
-            }
+            let grant = LeaseGrant {
+                stamp: NodeTime(stamp),
+                time: LogTime(self.log_time),
+                commit: Index(self.committed),
+            };
+            host.accept_lease(grant, self.now);
         }
     }
 
@@ -494,6 +493,7 @@ impl World {
                 });
             }
         }
+        host.activate_lease();
     }
 
     pub(super) fn membership(&self) -> Membership {
