@@ -26,6 +26,13 @@ pub(super) struct Share {
     pub unanswered: u64,
 }
 
+impl Share {
+    /// Returns the number of all sticks of the service.
+    pub fn total(&self) -> u64 {
+        self.answered + self.unanswered
+    }
+}
+
 /// Returns the services that may lose a stick when a full table needs room for a new client of
 /// `service`, in the order in which to try them. Sticks of UDP clients that no server has answered
 /// are not counted here.
@@ -90,7 +97,7 @@ pub(super) fn unanswered_surplus(
     beyond: u64,
     limit: u64,
 ) -> Vec<(ServiceId, u64)> {
-    let largest = shares.iter().max_by_key(|it| it.answered + it.unanswered);
+    let largest = shares.iter().max_by_key(|it| it.total());
     let flooded = shares.iter().max_by_key(|it| it.unanswered);
     let Some((largest, flooded)) = largest.zip(flooded) else {
         return Vec::new();

@@ -81,7 +81,7 @@ impl TableState {
         let is_small = || {
             let shares = self.entries.orders.shares();
             let own = shares.iter().find(|it| it.service == service);
-            own.is_none_or(|it| it.answered + it.unanswered < self.limit() / shares.len() as u64)
+            own.is_none_or(|it| it.total() < self.limit() / shares.len() as u64)
         };
         unanswered + self.evictions_due()
             < self

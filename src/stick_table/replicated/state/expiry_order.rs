@@ -114,9 +114,9 @@ impl Drop for ExpiryOrders {
     /// Frees the orders of a large table in the background, because new connections wait during an
     /// upgrade until the old process has dropped its state machine.
     fn drop(&mut self) {
-        let sticks = |it: &Order| it.share.answered + it.share.unanswered;
-        if self.0.values().map(sticks).sum::<u64>() >= MANY_STICKS {
+        if self.0.values().map(|it| it.share.total()).sum::<u64>() >= MANY_STICKS {
             let orders = std::mem::take(&mut self.0);
+            // Avoid `threads::spawn`, which could take a thread that is reserved for an upgrade.
             let thread = std::thread::Builder::new().name("free-table".to_owned());
             // Ignore a failure to spawn the thread: `spawn` then frees the orders itself.
             let _ = thread.spawn(move || drop(orders));
@@ -137,7 +137,7 @@ impl ExpiryOrders {
             &mut share.answered
         };
         *count = count.saturating_add_signed(change);
-        if share.answered + share.unanswered == 0 {
+        if share.total() == 0 {
             self.0.remove(&service);
         }
     }
