@@ -131,9 +131,11 @@ impl Scene {
             );
             let six = "virtual_ipaddress_excluded {\nfd77::200/64\n}\nvirtual_ipaddress {";
             text = changed(&text, "virtual_ipaddress {", six);
-            // In an emulated machine, curl can need more than the guide's 2 s just to start.
-            text = changed(&text, "-m 1 ", "-m 20 ");
-            text = changed(&text, "timeout 2\n", "timeout 20\n");
+            // Raise the guide's timeouts under `.ci/debian-kernel`, where curl can need 2 s just to start.
+            if std::env::var_os("TESTS_EMULATED").is_some() {
+                text = changed(&text, "-m 1 ", "-m 20 ");
+                text = changed(&text, "timeout 2\n", "timeout 20\n");
+            }
             if !has_script {
                 text = changed(&text, "    track_script {\n        tcpffee\n    }\n", "");
             }
