@@ -571,8 +571,11 @@ impl World {
             }
             return;
         }
-        self.history.visits_alone += usize::from(host.node.phase().is_alone());
         host.with_group(attempt.server, Group::note_served);
+        if host.node.phase().is_alone() {
+            self.history.visits_alone += 1;
+            self.excuse_dead_connections(number, attempt.key);
+        }
         self.check_use(number, attempt.server);
         let visit = self.history.began(Visit {
             key: attempt.key,

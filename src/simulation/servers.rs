@@ -76,6 +76,25 @@ impl World {
         );
     }
 
+    /// Records a client's connections to servers without power as ended, except on the node `lone`.
+    /// That node serves alone and cannot know them, so it may give the client a server that works.
+    pub(super) fn excuse_dead_connections(&mut self, lone: usize, client: u32) {
+        for other in (0..self.hosts.len()).filter(|&it| it != lone) {
+            for connection in self.hosts[other].connections.values() {
+                if let Connection::Open {
+                    key, server, visit, ..
+                } = *connection
+                    && key == client
+                    && let outage = self.outages[usize::from(server.0)]
+                    && outage.is_silent
+                    && outage.affects(other, self.now)
+                {
+                    self.history.ended(visit, self.now);
+                }
+            }
+        }
+    }
+
     /// Models the probes of `proxy/session/guard.rs` on one node. As in the real proxy, a
     /// connection begins to probe its server only in a review.
     pub(super) fn probe_servers(&mut self, number: usize) {
