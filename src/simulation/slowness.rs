@@ -9,6 +9,7 @@ use super::world::World;
 use super::{assert_no_violation, seeds};
 use crate::config::NoQuorum;
 use crate::stick_table::replicated::node::Phase;
+use crate::stick_table::route::StickTable;
 
 const KNOWN: u32 = 20;
 /// A wait up to this length does not count: a node needs that long to notice a stall.
@@ -182,6 +183,28 @@ fn a_node_that_lags_at_a_heartbeat_has_its_lease_as_soon_as_it_has_caught_up() {
     assert!(!world.hosts[1].node.has_lease());
     world.apply_log(1, world.hosts[0].applied);
     assert!(world.hosts[1].node.has_lease());
+}
+
+#[test]
+fn a_node_that_registers_again_notices_a_failed_link_as_soon_as_at_other_times() {
+    let mut world = with_known_clients(0, 3, ODDS);
+    world.cut(1, 4_000);
+    world.run(3_800);
+    let server = world.visit(1, 0).expect("the lone node serves");
+    // Wait until the node rejoins, which begins with the end of its old registration.
+    let deadline = world.now + 5_000;
+    while world.hosts[1].node.is_ready() {
+        assert!(world.now < deadline, "the node does not rejoin");
+        world.apply_log(1, world.hosts[0].applied);
+        world.step();
+    }
+    // Let the leader answer the new registration, but keep that entry from the node.
+    world.hosts[1].slow_until = u64::MAX;
+    world.run(30);
+    world.cut(1, 4_000);
+    let began = world.now;
+    assert_eq!(world.visit(1, 0), Some(server));
+    assert!(world.now - began < NOTICED_MS, "{}", world.now - began);
 }
 
 #[test]

@@ -165,7 +165,13 @@ impl Node {
             now.since(state.probed_at) >= RETRY_MS
         } else {
             let assigns = self.cx.policy.load().no_quorum == NoQuorum::Assign;
-            assigns && state.lease.is_some_and(is_overdue)
+            // Probe while operations wait for this process to register again. They are not
+            // proposed yet, so they cannot reveal a failed link themselves.
+            let is_held_up = state.was_stated
+                && !self.cx.registration.is_stated()
+                && self.proposer.lengths().0 > 0
+                && now.since(state.probed_at) >= RETRY_MS;
+            assigns && (is_held_up || state.lease.is_some_and(is_overdue))
         };
         if is_due {
             state.probed_at = now;
