@@ -208,37 +208,6 @@ fn a_node_that_registers_again_notices_a_failed_link_as_soon_as_at_other_times()
 }
 
 #[test]
-fn only_open_connections_of_a_node_with_a_flapping_link_keep_clients_at_a_dead_server() {
-    let mut world = with_known_clients(
-        0,
-        3,
-        Odds {
-            expiration: 30,
-            ..ODDS
-        },
-    );
-    let flap = |world: &mut World| {
-        for _ in 0..2 {
-            world.cut(1, 2_000);
-            world.run(3_000);
-        }
-        assert_eq!(world.hosts[1].node.phase(), Phase::Alone);
-    };
-    let (closed, open) = (0, 3);
-    let dead = world.open(1, closed);
-    assert_eq!(world.open(1, open), dead);
-    world.run(5_500); // until the node has reported both connections
-    flap(&mut world);
-    world.close_all(1);
-    world.open(1, open);
-    world.lose_server_of(closed);
-    flap(&mut world);
-    assert!(world.visit(0, closed).is_some_and(|it| it != dead));
-    assert_eq!(world.visit(0, open), None);
-    assert_no_violation(0, &world);
-}
-
-#[test]
 fn many_elections_make_no_node_of_three_serve_alone() {
     let mut world = with_known_clients(0, 3, ODDS);
     for _ in 0..6 {

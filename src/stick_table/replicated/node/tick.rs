@@ -10,7 +10,6 @@ use super::proposals::{MAX_UNANSWERED, Sending};
 use super::transitions::TransitionState;
 use super::{Node, Phase};
 use crate::config::NoQuorum;
-use crate::stick_table::Cursor;
 
 /// The interval at which [`Node::tick`] must be called, in milliseconds.
 pub const TICK_MS: u64 = 20;
@@ -57,10 +56,6 @@ pub struct TickState {
     /// Tracks this node's latest batch of answers to operators' questions, so that only one is in
     /// flight.
     answers: Sending,
-    /// Tracks a lone node's latest batch of releases, so that only one is in flight.
-    releases: Sending,
-    /// The position in the replica at which a lone node continues to look for needless holds.
-    holds_from: Cursor,
 }
 
 impl Node {
@@ -131,11 +126,6 @@ impl Node {
             .answer_questions(questions, &mut state.answers);
         if is_stated {
             self.reports.answer_idle_check(&mut state.idle_answer);
-        }
-        let is_alone_with_leader = self.phase() == Phase::Alone && is_stated && cx.has_lease();
-        if is_alone_with_leader && state.releases.is_applied(self) {
-            let ops = self.fallback.needless_holds(&mut state.holds_from);
-            state.releases.send(self, ops);
         }
         self.proposer.propose_queued_up_to(MAX_UNANSWERED);
     }

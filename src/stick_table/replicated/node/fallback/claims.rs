@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use tcpffee_raft::ids::{Index, LogTime};
 
-use super::{Absence, Contact, Fallback, PER_TICK};
+use super::{Absence, Contact, Fallback};
 use crate::groups::StickId;
 use crate::logging::RateLimit;
 use crate::stick_table::listing::ListedEntry;
@@ -33,6 +33,9 @@ use crate::util::locks::Lock;
 /// limit, this node pauses adding the clients that it served without a leader to the log. Otherwise
 /// new clients would wait behind all those operations.
 const MAX_QUEUED: (usize, usize) = (512, 8);
+/// The number of sticks that one tick examines, while the node adds the clients that it served
+/// without a leader to the log.
+const PER_TICK: usize = 2_048;
 /// The time within which the leader unregisters a node that has gone silent. That extends the life
 /// of every stick with open connections on the node, and such an extension must not be mistaken for
 /// activity of the client.
@@ -367,12 +370,16 @@ impl Claims {
             self.cx.replica.load_agreed(),
             self.fallback.table().expirations(),
         );
-        let mut old = Vec::new();
-        let next = self.fallback.visit_replica(from, |entry| {
-            if entry.serial < absence.serial && !entry.is_held() && !entry.is_provisional() {
-                old.push((entry.key().to_key(), entry.serial, entry.expires));
-            }
-        });
+        let (mut old, mut next) = (Vec::new(), Some(from));
+        let mut passed = 0;
+        while let Some(from) = next.filter(|_| passed < PER_TICK) {
+            next = self.fallback.visit_replica(from, |entry| {
+                passed += 1;
+                if entry.serial < absence.serial && !entry.is_held() && !entry.is_provisional() {
+                    old.push((entry.key().to_key(), entry.serial, entry.expires));
+                }
+            });
+        }
         for (key, serial, expires) in old {
             let (_, shard) = self.records.lock_shard(key.as_ref());
             // A key in `replaced` had its stick copied to the fallback table, where the stick has

@@ -12,7 +12,6 @@
 //! they have *lapsed*. Each service lapses after its own `expiration`.
 
 mod claims; // adds the fallback table's clients to the log when a leader is back
-mod holds; // releases old holds that keep clients at a dead or drained server
 mod listing; // lists the replica and the fallback table as one table
 mod routing; // routes and tracks connections by the fallback table
 mod unapplied; // finds new clients in log entries that are not applied yet
@@ -43,9 +42,6 @@ use crate::util::clock::{Millis, in_ms};
 use crate::util::locks::Lock;
 
 pub(super) use claims::{ClaimProgress, Claims};
-
-/// The number of sticks that one tick examines in a pass through the replica or the fallback table.
-const PER_TICK: usize = 2_048;
 
 /// A period in which this node serves clients without a leader, with the state of the log at its
 /// start. It is saved to disk beside the fallback table.
@@ -463,18 +459,13 @@ impl Fallback {
         }
     }
 
-    /// Calls `visit` for about [`PER_TICK`] of the replica's sticks, starting at `from`. Returns the
+    /// Calls `visit` for a limited number of the replica's sticks, starting at `from`. Returns the
     /// position to continue at, or `None` at the end.
     fn visit_replica(&self, from: Cursor, mut visit: impl FnMut(&Entry)) -> Option<Cursor> {
-        let (mut next, mut passed) = (Some(from), 0);
-        while let Some(from) = next.filter(|_| passed < PER_TICK) {
-            let slots;
-            (slots, next) = self.cx.replica.visit(from, SLOTS_PER_LOCK, |shard, slot| {
-                visit(&shard.store()[slot]);
-                ControlFlow::Continue(())
-            });
-            passed += slots;
-        }
+        let (_, next) = self.cx.replica.visit(from, SLOTS_PER_LOCK, |shard, slot| {
+            visit(&shard.store()[slot]);
+            ControlFlow::Continue(())
+        });
         next
     }
 
