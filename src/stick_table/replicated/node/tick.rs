@@ -159,19 +159,17 @@ impl Node {
             state.lease = Some((until, now));
         }
         let is_overdue = |(_, at)| state.probed_at <= at && now.since(at) >= FIRST_PROBE_MS;
+        let assigns = self.cx.policy.load().no_quorum == NoQuorum::Assign;
+        // Probe while queued operations wait for this process to register again. They are not
+        // proposed yet, so they cannot reveal a failed link themselves.
+        let is_queue_blocked =
+            state.was_stated && !self.cx.registration.is_stated() && self.proposer.lengths().0 > 0;
         let is_due = if is_lost {
             now.since(state.probed_at) >= PROBE_MS
-        } else if self.speed().needs_probes {
+        } else if self.speed().needs_probes || (assigns && is_queue_blocked) {
             now.since(state.probed_at) >= RETRY_MS
         } else {
-            let assigns = self.cx.policy.load().no_quorum == NoQuorum::Assign;
-            // Probe while operations wait for this process to register again. They are not
-            // proposed yet, so they cannot reveal a failed link themselves.
-            let is_held_up = state.was_stated
-                && !self.cx.registration.is_stated()
-                && self.proposer.lengths().0 > 0
-                && now.since(state.probed_at) >= RETRY_MS;
-            assigns && (is_held_up || state.lease.is_some_and(is_overdue))
+            assigns && state.lease.is_some_and(is_overdue)
         };
         if is_due {
             state.probed_at = now;
