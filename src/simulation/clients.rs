@@ -574,7 +574,7 @@ impl World {
         host.with_group(attempt.server, Group::note_served);
         if host.node.phase().is_alone() {
             self.history.visits_alone += 1;
-            self.excuse_dead_connections(number, attempt.key);
+            self.excuse_dead_connections(number, attempt.key, attempt.server);
         }
         self.check_use(number, attempt.server);
         let visit = self.history.began(Visit {

@@ -76,18 +76,20 @@ impl World {
         );
     }
 
-    /// Records a client's connections to servers without power as ended, except on the node `lone`.
-    /// That node serves alone and cannot know them, so it may give the client a server that works.
-    pub(super) fn excuse_dead_connections(&mut self, lone: usize, client: u32) {
+    /// Records a client's connections to servers without power as ended, if the node `lone` has
+    /// `given` the client another server. A lone node cannot know the other nodes' connections.
+    pub(super) fn excuse_dead_connections(&mut self, lone: usize, client: u32, given: Server) {
         for other in (0..self.hosts.len()).filter(|&it| it != lone) {
             for connection in self.hosts[other].connections.values() {
                 if let Connection::Open {
                     key, server, visit, ..
                 } = *connection
                     && key == client
+                    && server != given
                     && let outage = self.outages[usize::from(server.0)]
                     && outage.is_silent
                     && outage.affects(other, self.now)
+                    && outage.affects(lone, self.now)
                 {
                     self.history.ended(visit, self.now);
                 }
