@@ -151,25 +151,24 @@ fn a_hold_does_not_wait_for_a_hanging_disk() {
 #[ignore = "takes long, needs root"]
 fn a_flapping_link_is_named_and_leaves_both_nodes_of_a_pair_ready() {
     let (cluster, _disks) = start(&PAIR, assigning(&PAIR).set("no_quorum_after", 0.3));
-    for _ in 0..3 {
-        for (is_cut, lease) in [
-            (true, r#""quorum_lost":true"#),
-            (false, r#""has_lease":true"#),
-        ] {
-            if is_cut {
-                cluster.network.cut_off(&[2]);
-            } else {
-                cluster.network.heal_all();
-            }
-            for _ in 0..10 {
-                assert_eq!(
-                    PAIR.map(|it| await_page(&cluster, it, "ready", "")),
-                    [200; 2]
-                );
-                cluster.sleep(Duration::from_millis(100));
-            }
-            await_page(&cluster, 1, "raft", lease);
+    let stay_ready_until = |state: &str| {
+        for _ in 0..10 {
+            assert_eq!(
+                PAIR.map(|it| await_page(&cluster, it, "ready", "")),
+                [200; 2]
+            );
+            cluster.sleep(Duration::from_millis(100));
         }
+        await_page(&cluster, 1, "raft", state);
+    };
+    // Let the node rejoin between the cuts. A lease alone does not end its wait for an answer, so the
+    // node would see one long outage. After the third cut, it stays alone for longer than it warns.
+    let has_rejoined = r#""quorum_lost":false"#;
+    for healed in [has_rejoined, has_rejoined, r#""has_lease":true"#] {
+        cluster.network.cut_off(&[2]);
+        stay_ready_until(r#""quorum_lost":true"#);
+        cluster.network.heal_all();
+        stay_ready_until(healed);
     }
     await_page(&cluster, 1, "health", "check the link to node");
 }
