@@ -271,7 +271,19 @@ impl Orders {
                 .values_mut()
                 .for_each(|it| it.order.is_hold = false);
         }
-        self.forget_done(logged);
+        let member = log.agreed.members.get(&own);
+        // Skip a group until the log has its current identity (the hash of its name or targets).
+        // After a rename, only then has the log moved the group's drain or disable order to the new
+        // identity. An operator's order waits too, because the moved order could replace it.
+        let (stated, unstated): (Vec<&OwnOrder>, Vec<_>) = groups.iter().partition(|group| {
+            let stated = member.and_then(|it| it.config.group(group.stick_id)?.identity);
+            !Capability::AppliedOrders.is_in(log.version) || stated == Some(group.order.group)
+        });
+        let waits = |unsent: &Unsent| {
+            let mut identities = unstated.iter().map(|it| it.order.group);
+            unsent.number.is_some() && identities.any(|it| it == unsent.order.group)
+        };
+        self.forget_done(logged, waits);
         if is_cold && self.followed.is_none() {
             for it in logged
                 .values()
@@ -285,16 +297,7 @@ impl Orders {
                 self.derive(GroupOrder::lasting(group, lasting), logged);
             }
         }
-        let member = log.agreed.members.get(&own);
-        // Skip a group until the log has its current identity (the hash of its name or targets).
-        // After a rename, only then has the log moved the group's drain or disable order to the new
-        // identity.
-        let is_stated = |group: &&OwnOrder| {
-            let stated = member.and_then(|it| it.config.group(group.stick_id)?.identity);
-            !Capability::AppliedOrders.is_in(log.version) || stated == Some(group.order.group)
-        };
-        let stated = groups.iter().filter(is_stated);
-        let changes = Vec::from_iter(stated.filter_map(|group| self.follow(*group, logged)));
+        let changes = Vec::from_iter(stated.iter().filter_map(|it| self.follow(**it, logged)));
         let keeps_removed = member.is_some_and(|it| it.config.has_details());
         let has_news =
             self.followed.as_ref() != Some(logged) || self.log_keeps_removed != keeps_removed;
@@ -304,7 +307,7 @@ impl Orders {
         OrderSteps {
             needs_saving: has_news || !changes.is_empty() || self.unsent.len() != unsent_before,
             changes,
-            ops: self.ops(),
+            ops: self.ops(waits),
         }
     }
 
@@ -357,9 +360,15 @@ impl Orders {
         unsent.or(logged.get(&group).map(|it| it.order))
     }
 
-    fn forget_done(&mut self, logged: &BTreeMap<u64, LoggedOrder>) {
+    fn forget_done(
+        &mut self,
+        logged: &BTreeMap<u64, LoggedOrder>,
+        waits: impl Fn(&Unsent) -> bool,
+    ) {
         self.unsent.retain(|group, unsent| {
-            let newer = logged.get(group).filter(|it| it.at > unsent.seen);
+            let newer = logged
+                .get(group)
+                .filter(|it| it.at > unsent.seen && !waits(unsent));
             if let Some(late) =
                 newer.filter(|it| it.order != unsent.order && self.exchanged.contains(&it.order))
             {
@@ -372,7 +381,7 @@ impl Orders {
             .retain(|it| self.unsent.contains_key(&it.group));
     }
 
-    fn ops(&self) -> Vec<Op> {
+    fn ops(&self, waits: impl Fn(&Unsent) -> bool) -> Vec<Op> {
         let op = |unsent: &Unsent| {
             let (order, seen) = (unsent.order, unsent.seen);
             unsent
@@ -382,7 +391,11 @@ impl Orders {
                     number,
                 })
         };
-        self.unsent.values().map(op).collect()
+        self.unsent
+            .values()
+            .filter(|it| !waits(it))
+            .map(op)
+            .collect()
     }
 }
 

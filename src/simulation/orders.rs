@@ -183,6 +183,27 @@ fn an_order_follows_a_new_name_and_does_not_stay_with_the_old_one() {
 }
 
 #[test]
+fn an_unsent_enable_outlasts_a_rename_and_a_restart() {
+    let renamed = File::default().with(X, |it| it.is_renamed = true);
+    for others_tried_the_name in [true, false] {
+        let mut world = started(3);
+        order(&mut world, 0, X, Draining, true);
+        world.cut(1, FOREVER);
+        order(&mut world, 1, X, Up, false);
+        if others_tried_the_name {
+            reload(&mut world, &[0, 2], renamed);
+            reload(&mut world, &[0, 2], File::default());
+        }
+        reload(&mut world, &[1], renamed);
+        world.switch_off(1, 100);
+        world.cut(1, 0);
+        world.run(3_000);
+        let statuses = [0, 1].map(|host| status(&world, host, X));
+        assert_eq!(statuses, [Some(Up); 2], "{others_tried_the_name}");
+    }
+}
+
+#[test]
 fn orders_hold_when_the_last_node_of_version_3_is_upgraded() {
     let mut world = World::new(0, 2, 0, CALM);
     world.version = 3;
