@@ -283,6 +283,12 @@ impl Replica {
         NodeId(node.map_or(0, |node| node.load(Ordering::Acquire)))
     }
 
+    /// Returns the mask that stands for `node` in [`Entry::nodes`], or 0 if the node has no bit.
+    pub(super) fn bit_of(&self, node: NodeId) -> u64 {
+        let slots = (0..MAX_MEMBERS as u8).filter(|&slot| self.member(slot) == node);
+        slots.fold(0, |mask, slot| mask | 1 << slot)
+    }
+
     /// Records that bit number `slot` of [`Entry::nodes`] now stands for `node`.
     pub(super) fn set_member(&self, slot: u8, node: NodeId) {
         self.members[usize::from(slot)].store(node.0, Ordering::Release);

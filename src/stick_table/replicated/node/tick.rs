@@ -10,6 +10,7 @@ use super::proposals::{MAX_UNANSWERED, Sending};
 use super::transitions::TransitionState;
 use super::{Node, Phase};
 use crate::config::NoQuorum;
+use crate::stick_table::Cursor;
 
 /// The interval at which [`Node::tick`] must be called, in milliseconds.
 pub const TICK_MS: u64 = 20;
@@ -56,6 +57,10 @@ pub struct TickState {
     /// Tracks this node's latest batch of answers to operators' questions, so that only one is in
     /// flight.
     answers: Sending,
+    /// Tracks a lone node's latest changes of its old holds, so that only one batch is in flight.
+    old_holds: Sending,
+    /// The position in the replica at which a lone node continues to review its old holds.
+    old_holds_from: Cursor,
 }
 
 impl Node {
@@ -93,7 +98,14 @@ impl Node {
             self.lookups.retry_lookups(is_lost);
         }
         let is_stated = cx.registration.is_stated();
-        self.claims.claim_some(&mut state.claims);
+        // Rejoin only after the last change of old holds, which must not outlive the end of all holds.
+        if state.old_holds.is_applied(self) {
+            self.claims.claim_some(&mut state.claims);
+            if self.phase() == Phase::Alone && is_stated && cx.has_lease() {
+                let ops = self.fallback.review_holds(&mut state.old_holds_from);
+                state.old_holds.send(self, ops);
+            }
+        }
         let interval = self.report_interval_ms();
         state.was_stated |= is_stated;
         let unreported = if self.proposer.is_under_load()

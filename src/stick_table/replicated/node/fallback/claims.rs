@@ -7,17 +7,15 @@
 
 use std::collections::HashSet;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 use tcpffee_raft::ids::{Index, LogTime};
 
-use super::{Absence, Contact, Fallback};
+use super::{Absence, Contact, Fallback, PER_TICK};
 use crate::groups::StickId;
 use crate::logging::RateLimit;
 use crate::stick_table::listing::ListedEntry;
 use crate::stick_table::replicated::capability::Capability;
 use crate::stick_table::replicated::node::context::Context;
-use crate::stick_table::replicated::node::leader_duties::REGISTRATION_TIMEOUT;
 use crate::stick_table::replicated::node::proposals::{Proposer, Purpose, QueuedOp};
 use crate::stick_table::replicated::node::records::{LogEntry, Records, Shard};
 use crate::stick_table::replicated::node::reports::Reports;
@@ -33,13 +31,6 @@ use crate::util::locks::Lock;
 /// limit, this node pauses adding the clients that it served without a leader to the log. Otherwise
 /// new clients would wait behind all those operations.
 const MAX_QUEUED: (usize, usize) = (512, 8);
-/// The number of sticks that one tick examines, while the node adds the clients that it served
-/// without a leader to the log.
-const PER_TICK: usize = 2_048;
-/// The time within which the leader unregisters a node that has gone silent. That extends the life
-/// of every stick with open connections on the node, and such an extension must not be mistaken for
-/// activity of the client.
-const HOLDS_END_WITHIN: Duration = REGISTRATION_TIMEOUT.saturating_add(Duration::from_secs(2));
 
 static YIELDED: RateLimit = RateLimit::new();
 
@@ -188,8 +179,8 @@ impl Claims {
             return;
         }
         if self.fallback.had_majority() {
-            let holds_ended = LogTime(absence.log_time_ms + in_ms(HOLDS_END_WITHIN));
-            self.push_claim(used, absence.serial, Some(holds_ended));
+            let since = self.fallback.majority_since(&used.key, absence);
+            self.push_claim(used, absence.serial, Some(since));
         } else {
             let first_unseen = self.fallback.first_unseen(&used.key, absence);
             self.push_claim(used, first_unseen, None);
@@ -370,16 +361,12 @@ impl Claims {
             self.cx.replica.load_agreed(),
             self.fallback.table().expirations(),
         );
-        let (mut old, mut next) = (Vec::new(), Some(from));
-        let mut passed = 0;
-        while let Some(from) = next.filter(|_| passed < PER_TICK) {
-            next = self.fallback.visit_replica(from, |entry| {
-                passed += 1;
-                if entry.serial < absence.serial && !entry.is_held() && !entry.is_provisional() {
-                    old.push((entry.key().to_key(), entry.serial, entry.expires));
-                }
-            });
-        }
+        let mut old = Vec::new();
+        let next = self.fallback.visit_replica(from, |entry| {
+            if entry.serial < absence.serial && !entry.is_held() && !entry.is_provisional() {
+                old.push((entry.key().to_key(), entry.serial, entry.expires));
+            }
+        });
         for (key, serial, expires) in old {
             let (_, shard) = self.records.lock_shard(key.as_ref());
             // A key in `replaced` had its stick copied to the fallback table, where the stick has

@@ -12,6 +12,7 @@
 //! they have *lapsed*. Each service lapses after its own `expiration`.
 
 mod claims; // adds the fallback table's clients to the log when a leader is back
+mod holds; // releases old holds that keep clients at a dead server
 mod listing; // lists the replica and the fallback table as one table
 mod routing; // routes and tracks connections by the fallback table
 mod unapplied; // finds new clients in log entries that are not applied yet
@@ -42,6 +43,9 @@ use crate::util::clock::{Millis, in_ms};
 use crate::util::locks::Lock;
 
 pub(super) use claims::{ClaimProgress, Claims};
+
+/// The number of sticks that one tick examines in a pass through the replica or the fallback table.
+const PER_TICK: usize = 2_048;
 
 /// A period in which this node serves clients without a leader, with the state of the log at its
 /// start. It is saved to disk beside the fallback table.
@@ -96,6 +100,7 @@ pub(crate) struct Fallback {
     /// The new clients found in log entries that this node had stored, but not applied, when it
     /// lost the leader.
     unapplied: Mutex<HashMap<Key, unapplied::ExpectedEntry>>,
+    released: Mutex<holds::Released>,
     state: Mutex<State>,
 }
 
@@ -231,6 +236,7 @@ impl Fallback {
             left_at: AtomicU64::new(0),
             outdated_upto: AtomicU64::new(0),
             unapplied: Mutex::default(),
+            released: Mutex::default(),
             state: Mutex::default(),
         }
     }
@@ -391,6 +397,7 @@ impl Fallback {
     /// the fallback table.
     fn end_absence(&self) {
         *self.unapplied.locked() = HashMap::new();
+        *self.released.locked() = HashMap::new();
         self.forget_replaced();
         let mut state = self.state.locked();
         (state.absence, state.crashed_at) = (None, None);
@@ -459,13 +466,18 @@ impl Fallback {
         }
     }
 
-    /// Calls `visit` for a limited number of the replica's sticks, starting at `from`. Returns the
+    /// Calls `visit` for about [`PER_TICK`] of the replica's sticks, starting at `from`. Returns the
     /// position to continue at, or `None` at the end.
     fn visit_replica(&self, from: Cursor, mut visit: impl FnMut(&Entry)) -> Option<Cursor> {
-        let (_, next) = self.cx.replica.visit(from, SLOTS_PER_LOCK, |shard, slot| {
-            visit(&shard.store()[slot]);
-            ControlFlow::Continue(())
-        });
+        let (mut next, mut passed) = (Some(from), 0);
+        while let Some(from) = next.filter(|_| passed < PER_TICK) {
+            let slots;
+            (slots, next) = self.cx.replica.visit(from, SLOTS_PER_LOCK, |shard, slot| {
+                visit(&shard.store()[slot]);
+                ControlFlow::Continue(())
+            });
+            passed += slots;
+        }
         next
     }
 
