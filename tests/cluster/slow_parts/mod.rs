@@ -151,6 +151,9 @@ fn a_hold_does_not_wait_for_a_hanging_disk() {
 #[ignore = "takes long, needs root"]
 fn a_flapping_link_is_named_and_leaves_both_nodes_of_a_pair_ready() {
     let (cluster, _disks) = start(&PAIR, assigning(&PAIR).set("no_quorum_after", 0.3));
+    for node in PAIR {
+        await_page(&cluster, node, "ready", r#""ready":true"#);
+    }
     let stay_ready_until = |state: &str| {
         for _ in 0..10 {
             assert_eq!(
