@@ -189,6 +189,7 @@ fn an_unsent_enable_outlasts_a_rename_and_a_restart() {
         let mut world = started(3);
         order(&mut world, 0, X, Draining, true);
         world.cut(1, FOREVER);
+        world.run(2_000); // until the lease has ended, so that the order is not even proposed
         order(&mut world, 1, X, Up, false);
         if others_tried_the_name {
             reload(&mut world, &[0, 2], renamed);
