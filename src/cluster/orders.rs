@@ -360,6 +360,8 @@ impl Orders {
         unsent.or(logged.get(&group).map(|it| it.order))
     }
 
+    /// Drops the queued orders that the Raft log has, or has overruled. Keeps those for which `waits`
+    /// is true, because they have not been sent.
     fn forget_done(
         &mut self,
         logged: &BTreeMap<u64, LoggedOrder>,
@@ -381,6 +383,7 @@ impl Orders {
             .retain(|it| self.unsent.contains_key(&it.group));
     }
 
+    /// Returns an operation for each queued order, except those for which `waits` is true.
     fn ops(&self, waits: impl Fn(&Unsent) -> bool) -> Vec<Op> {
         let op = |unsent: &Unsent| {
             let (order, seen) = (unsent.order, unsent.seen);

@@ -50,21 +50,12 @@ fn rejoin(world: &mut World) {
     assert_eq!(world.hosts[LONE].node.phase(), Phase::Joined);
 }
 
-/// Makes `server` unreachable for the node `LONE`, and returns the client's next server there.
-fn leave_on_lone_node(world: &mut World, server: Server, only_for: Option<usize>) -> Server {
+/// Closes the client's connection, and lets its server fail until the lone node has released its hold.
+fn lose_server(world: &mut World) {
     world.close_all(LONE);
-    let outage = Outage {
-        until: u64::MAX,
-        only_for,
-        ..Outage::default()
-    };
-    world.set_outage(server, outage);
+    world.lose_server_of(CLIENT);
     flap(world, 9);
-    let next = world.open(LONE, CLIENT);
-    assert_ne!(next, server);
-    world.set_outage(server, Outage::default());
-    flap(world, 9);
-    next
+    assert!(!is_held(world));
 }
 
 #[test]
@@ -80,16 +71,13 @@ fn only_an_open_connection_on_a_lone_node_keeps_a_client_at_a_dead_server() {
 }
 
 #[test]
-fn a_lone_node_holds_a_stick_again_when_its_server_is_back() {
+fn a_lone_node_holds_a_stick_again_when_its_client_is_back_at_the_server() {
     let (mut world, server) = with_old_hold();
-    world.close_all(LONE);
-    world.lose_server_of(CLIENT);
-    flap(&mut world, 9);
-    assert!(!is_held(&world));
+    lose_server(&mut world);
     world.set_outage(server, Outage::default());
     flap(&mut world, 6);
     assert_eq!(world.open(LONE, CLIENT), server);
-    flap(&mut world, 2 * ODDS.expiration);
+    flap(&mut world, 3);
     assert!(is_held(&world));
 
     world.close_all(LONE);
@@ -98,22 +86,42 @@ fn a_lone_node_holds_a_stick_again_when_its_server_is_back() {
 }
 
 #[test]
-fn a_client_that_has_left_its_server_on_a_lone_node_does_not_return_at_the_rejoin() {
-    for only_for in [None, Some(LONE)] {
-        let (mut world, server) = with_old_hold();
-        let next = leave_on_lone_node(&mut world, server, only_for);
-        rejoin(&mut world);
-        let servers = [JOINED, LONE].map(|host| world.visit(host, CLIENT));
-        assert_eq!(servers, [Some(next); 2], "{only_for:?}");
+fn short_connections_on_a_lone_node_renew_a_released_stick() {
+    let (mut world, server) = with_old_hold();
+    let version = |world: &World| Some(world.hosts[JOINED].replica.stick(key(CLIENT))?.version);
+    let before = version(&world);
+    lose_server(&mut world);
+    world.set_outage(server, Outage::default());
+    for _ in 0..10 {
+        flap(&mut world, 6);
+        // Connect while the node has no lease, so that it does not hold the stick for this connection.
+        world.cut(LONE, 2_000);
+        world.run(1_700);
+        assert_eq!(world.visit(LONE, CLIENT), Some(server));
+        world.run(1_000);
+        assert!(!is_held(&world));
     }
+    flap(&mut world, ODDS.expiration - 3);
+    assert_eq!(version(&world), before);
+    flap(&mut world, 9);
+    assert_eq!(version(&world), None);
 }
 
 #[test]
-fn the_server_that_a_client_has_used_through_the_majority_wins_at_the_rejoin() {
-    let (mut world, server) = with_old_hold();
-    assert_eq!(world.visit(JOINED, CLIENT), Some(server));
-    leave_on_lone_node(&mut world, server, Some(LONE));
-    rejoin(&mut world);
-    let servers = [JOINED, LONE].map(|host| world.visit(host, CLIENT));
-    assert_eq!(servers, [Some(server); 2]);
+fn a_failover_on_a_lone_node_lasts_unless_the_client_has_since_used_the_old_server() {
+    for uses_majority in [false, true] {
+        let (mut world, old) = with_old_hold();
+        lose_server(&mut world);
+        let new = world.open(LONE, CLIENT);
+        assert_ne!(new, old);
+        world.set_outage(old, Outage::default());
+        flap(&mut world, 3);
+        if uses_majority {
+            assert_eq!(world.visit(JOINED, CLIENT), Some(old));
+        }
+        flap(&mut world, 6);
+        rejoin(&mut world);
+        let servers = [JOINED, LONE].map(|host| world.visit(host, CLIENT));
+        assert_eq!(servers, [Some(if uses_majority { old } else { new }); 2]);
+    }
 }

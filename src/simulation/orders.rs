@@ -195,7 +195,7 @@ fn an_unsent_enable_outlasts_a_rename_and_a_restart() {
             reload(&mut world, &[0, 2], renamed);
             reload(&mut world, &[0, 2], File::default());
         }
-        reload(&mut world, &[1], renamed);
+        world.hosts[1].machine.file = renamed;
         world.switch_off(1, 100);
         world.cut(1, 0);
         world.run(3_000);

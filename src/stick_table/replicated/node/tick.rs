@@ -98,7 +98,8 @@ impl Node {
             self.lookups.retry_lookups(is_lost);
         }
         let is_stated = cx.registration.is_stated();
-        // Rejoin only after the last change of old holds, which must not outlive the end of all holds.
+        // Wait for the last batch about old holds before rejoining. An `Op::Hold` that reached the log
+        // after the rejoin's `Op::Unregister` would never be released.
         if state.old_holds.is_applied(self) {
             self.claims.claim_some(&mut state.claims);
             if self.phase() == Phase::Alone && is_stated && cx.has_lease() {

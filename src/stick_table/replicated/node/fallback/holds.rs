@@ -1,8 +1,11 @@
 //! Reviews the holds that a node has left in the log, while it serves alone but reaches a leader.
 //!
 //! A lone node reports no connections, and the leader does not unregister a node that it still
-//! hears. So the node's holds outlive their connections for as long as a link keeps failing. They
-//! protect sticks that the node still uses, but they must not keep clients at a dead server.
+//! hears. So the node's holds outlive their connections for as long as a link keeps failing. That
+//! protects sticks that the node still uses, but it would keep clients at a dead server.
+//!
+//! The node therefore releases a hold without a connection if health checks have taken the group
+//! out. The server may still work or come back, so from then on the node reports the stick's use.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -12,36 +15,25 @@ use tcpffee_raft::ids::LogTime;
 use super::{Absence, Fallback};
 use crate::stick_table::replicated::entry::{Entry, after};
 use crate::stick_table::replicated::node::leader_duties::REGISTRATION_TIMEOUT;
+use crate::stick_table::replicated::node::proposals::batch_length;
 use crate::stick_table::replicated::ops::Op;
 use crate::stick_table::store::StoredEntry;
 use crate::stick_table::{Cursor, Key};
 use crate::util::clock::in_ms;
 use crate::util::locks::Lock;
 
-/// The time within which the log ends a hold, after its node has gone silent or has sent a release.
-/// The end of a hold extends the stick's life, which must not be mistaken for activity of the
-/// client.
+/// The time within which the leader unregisters a node that has gone silent. That extends the life
+/// of every stick with open connections on the node, and such an extension must not be mistaken for
+/// activity of the client.
 const HOLDS_END_WITHIN: Duration = REGISTRATION_TIMEOUT.saturating_add(Duration::from_secs(2));
 
-/// The clients whose holds this node has released while it served alone. Each has the log time for
-/// [`Fallback::majority_since`].
+/// The clients whose holds this node has released at some time while it served alone. Each has a
+/// log time up to which no other node is known to have served the client.
 pub(super) type Released = HashMap<Key, LogTime>;
 
-/// How a lone node uses a stick of the replica.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Usage {
-    /// The client has an open connection to the stick's group, or would get that group again.
-    InUse,
-    /// The client has no such connection, and the server is dead or the client has left it.
-    Ended,
-    /// The client is not in the fallback table, and the server works.
-    Idle,
-}
-
 impl Fallback {
-    /// Scans part of the replica, and advances `cursor`, which wraps around. Returns an
-    /// `Op::Release` for each hold that keeps a client at a server that it must leave or has left.
-    /// Returns an `Op::Hold` for each stick that was released in this way, and is in use again.
+    /// Returns the operations that are due for the sticks in a part of the replica. Moves `cursor`
+    /// to the next part if the operations fit into one batch. The cursor wraps around.
     pub(in super::super) fn review_holds(&self, cursor: &mut Cursor) -> Vec<Op> {
         let own_bit = self.cx.replica.bit_of(self.cx.identity.node);
         let is_held = |stick: &Entry| stick.holders() & own_bit != 0;
@@ -54,59 +46,82 @@ impl Fallback {
             }
         });
         drop(released);
-        *cursor = next.unwrap_or(Cursor::START);
-        let review = |stick: &Entry| match (is_held(stick), self.usage_of(stick)) {
-            (true, Usage::Ended) => self.release(stick),
-            (false, Usage::InUse) => Some(Op::Hold {
-                key: stick.key().to_key(),
-                version: stick.version,
-            }),
-            _ => None,
-        };
-        sticks.iter().filter_map(review).collect()
+        let ops = Vec::from_iter(sticks.iter().filter_map(|it| self.review(it, is_held(it))));
+        if batch_length(ops.iter()) >= ops.len() {
+            *cursor = next.unwrap_or(Cursor::START);
+        }
+        ops
     }
 
-    /// Returns the log time after which only a majority's nodes can have extended the life of the
-    /// client's stick. Until then, the end of this node's own hold may have done that.
+    /// Returns the log time after which any activity in the client's stick is a majority's. Earlier
+    /// activity may be this node's own, or the end of its hold.
     pub(super) fn majority_since(&self, key: &Key, absence: Absence) -> LogTime {
         let released = self.released.locked().get(key).copied();
-        released.unwrap_or(holds_end(LogTime(absence.log_time_ms)))
+        released.unwrap_or(LogTime(absence.log_time_ms + in_ms(HOLDS_END_WITHIN)))
     }
 
-    fn usage_of(&self, stick: &Entry) -> Usage {
-        let is_open = self.records.find(stick.key()).is_some_and(|(shard, slot)| {
-            let entry = shard.entry(slot);
-            entry.is_some_and(|it| it.group == stick.group && it.open > 0)
-        });
-        let is_dead = self.cx.replica.peek_agreed().is_out_by_checks(stick.group);
-        let now = self.cx.runtime.running_time();
-        match self.table.use_of(stick.key(), now) {
-            _ if is_open => Usage::InUse,
-            _ if is_dead => Usage::Ended,
-            Some(own) if own.group == stick.group => Usage::InUse,
-            Some(own) if !own.is_provisional => Usage::Ended,
-            _ => Usage::Idle,
+    /// Returns the operation that is due for a stick that this node holds, or has released.
+    fn review(&self, stick: &Entry, is_held: bool) -> Option<Op> {
+        let (key, version) = (stick.key().to_key(), stick.version);
+        if self.has_connection(stick) {
+            return (!is_held).then_some(Op::Hold { key, version });
         }
-    }
-
-    /// Records the release of this node's hold on `stick`, and returns the operation.
-    fn release(&self, stick: &Entry) -> Option<Op> {
-        let key = stick.key().to_key();
-        let mut since = self.majority_since(&key, self.absence()?);
-        let agreed = self.cx.replica.peek_agreed();
-        // Keep the earlier time if a majority has used the stick, so that its group still wins.
-        if stick.expires <= after(since, agreed.expiration_ms_of(key.ip.service())) {
-            since = holds_end(self.cx.latest_time());
+        if is_held {
+            if !self.cx.replica.peek_agreed().is_out_by_checks(stick.group) {
+                return None;
+            }
+            self.note_extension(stick);
+            return Some(Op::Release {
+                key,
+                version,
+                activity: LogTime(0),
+            });
         }
-        self.released.locked().insert(key.clone(), since);
-        Some(Op::Release {
+        let activity = self.unreported_activity(stick)?;
+        self.note_extension(stick);
+        Some(Op::Renew {
             key,
-            version: stick.version,
-            activity: LogTime(0),
+            version,
+            activity,
         })
     }
-}
 
-fn holds_end(from: LogTime) -> LogTime {
-    after(from, in_ms(HOLDS_END_WITHIN))
+    fn has_connection(&self, stick: &Entry) -> bool {
+        self.records.find(stick.key()).is_some_and(|(shard, slot)| {
+            let entry = shard.entry(slot);
+            entry.is_some_and(|it| it.group == stick.group && it.open > 0)
+        })
+    }
+
+    /// Returns when the client last used the stick's group on this node, if that would extend the
+    /// stick. Returns `None` in the first half of the stick's life, so that renewals are rare.
+    fn unreported_activity(&self, stick: &Entry) -> Option<LogTime> {
+        let (now, latest) = (self.cx.runtime.running_time(), self.cx.latest_time());
+        let own = self.table.use_of(stick.key(), now);
+        let own = own.filter(|it| it.group == stick.group && !it.is_provisional)?;
+        let activity = LogTime(latest.0.saturating_sub(in_ms(now.since(own.active_at))));
+        let lifetime_ms = self.lifetime_ms(stick);
+        let is_due = stick.expires < after(latest, lifetime_ms / 2);
+        (is_due && stick.expires < after(activity, lifetime_ms)).then_some(activity)
+    }
+
+    /// Records that this node is about to extend the stick's life, so that its claim does not
+    /// mistake that for use by a majority. Use that the stick already shows still counts.
+    fn note_extension(&self, stick: &Entry) {
+        let Some(absence) = self.absence() else {
+            return;
+        };
+        let key = stick.key().to_key();
+        let mut since = self.majority_since(&key, absence);
+        if stick.expires <= after(since, self.lifetime_ms(stick)) {
+            since = since.max(self.cx.latest_time());
+        }
+        self.released.locked().insert(key, since);
+    }
+
+    fn lifetime_ms(&self, stick: &Entry) -> u64 {
+        let agreed = self.cx.replica.peek_agreed();
+        let expiration = Duration::from_millis(agreed.expiration_ms_of(stick.ip.service()));
+        in_ms(stick.ip.lifetime(expiration).duration())
+    }
 }
