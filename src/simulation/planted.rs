@@ -5,7 +5,7 @@ use tcpffee_test_support::scaled;
 use super::mutation::{self, Mutation};
 use super::outages::{ALL_KINDS, after_outages, fill_disk};
 use super::slowness::{Trouble, after_trouble};
-use super::storms::{CHANGES, CROWDED, PAUSES, SWITCHES, after_storm};
+use super::storms::{CHANGES, CROWDED, PAUSES, QUEUES, SWITCHES, after_fixed_storm, after_storm};
 use super::verdicts::{self, after_failures};
 use super::world::World;
 use super::{odds::STORMY, seeds};
@@ -16,6 +16,7 @@ const BLOCK: u64 = 100;
 fn world_for(fault: Mutation, seed: u64) -> World {
     use Mutation::*;
     match fault {
+        TrustsOldHolds => after_fixed_storm(seed, 3, QUEUES),
         CountsPauses => after_storm(seed, PAUSES),
         ChecksNothing => after_storm(seed, CROWDED),
         RelaysWithoutLease | RelaysByLostEntries => after_storm(seed, SWITCHES),

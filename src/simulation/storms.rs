@@ -51,11 +51,25 @@ pub const CHANGES: Odds = Odds {
     ..STORMY
 };
 
-/// Runs a cluster of three or five nodes with random faults for `LASTS_MS`, lets it recover, and
-/// returns it.
+/// One of the mixes that [`Odds::varied`] draws for [`STORMY`]: new clients with long connections,
+/// which often wait for a slot.
+pub const QUEUES: Odds = Odds {
+    status: 0,
+    queues_percent: 50,
+    long_percent: 30,
+    new_percent: 100,
+    ..STORMY
+};
+
+/// Runs a cluster of three or five nodes like [`after_fixed_storm`], with a random mix of clients.
 pub fn after_storm(seed: u64, odds: Odds) -> World {
     let mut rng = Rng::new(seed);
-    let mut world = World::new(seed, *rng.pick(&[3, 3, 5]), 12, odds.varied(&mut rng));
+    after_fixed_storm(seed, *rng.pick(&[3, 3, 5]), odds.varied(&mut rng))
+}
+
+/// Runs a cluster with random faults for `LASTS_MS`, lets it recover, and returns it.
+pub fn after_fixed_storm(seed: u64, nodes: usize, odds: Odds) -> World {
+    let mut world = World::new(seed, nodes, 12, odds);
     world.run(LASTS_MS);
     world.calm();
     world.check_groups();
