@@ -72,8 +72,8 @@ pub struct GroupCounters {
     /// The last connect to any port of a port range, if that connect got no response. This failure
     /// applies to all ports in the group's port ranges.
     pub(super) range_failure: LastFailure,
-    /// When a port outside the group's port ranges last failed a client.
-    pub(super) single_port_failed: LastTime,
+    /// Whether any target has hung up since the group last answered a client.
+    pub(super) has_hang_ups: AtomicBool,
     pub(super) stick_watchers: Watchers,
     pub(super) connection_watchers: Watchers,
     pub(super) last_turns: LastTurns,
@@ -119,7 +119,7 @@ impl GroupCounters {
             cluster_backup_rank: AtomicU8::new(0),
             connecting: CachePadded::default(),
             range_failure: LastFailure::default(),
-            single_port_failed: LastTime::default(),
+            has_hang_ups: AtomicBool::new(false),
             stick_watchers: Watchers::default(),
             connection_watchers: Watchers::default(),
             last_turns: LastTurns::default(),

@@ -11,7 +11,7 @@ use std::time::Duration;
 use rustix::io::Errno;
 
 use super::udp::LastTime;
-use super::{Group, Miss, Target, TargetState};
+use super::{Group, Miss, Status, Target, TargetState};
 use crate::config::Protocol;
 use crate::net::address::Port;
 use crate::util::clock::Millis;
@@ -22,8 +22,7 @@ const PAUSE_AFTER_REFUSAL: Duration = Duration::from_secs(1);
 /// How long new clients avoid a target after a connect got no response. The pause is long, because
 /// another try may cost a client the whole `connect_timeout`.
 pub(super) const PAUSE_AFTER_SILENCE: Duration = Duration::from_secs(10);
-/// How long a failure that no client meets again is a warning, and counts against the other ports of
-/// its group.
+/// How long a failure that no client meets again is a warning.
 pub(crate) const FAILURE_LASTS: Duration = Duration::from_secs(60);
 /// How long a client of a sticky service prefers other groups after a server has hung up on it.
 const OWN_HANG_UP_LASTS: Duration = Duration::from_secs(600);
@@ -31,14 +30,13 @@ const OWN_HANG_UP_LASTS: Duration = Duration::from_secs(600);
 /// The reason why a new client prefers other groups to a group. Stronger reasons sort last.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Doubt {
-    /// Another single port of the group fails, and the client's stick would apply to that port too.
-    OtherPort,
     /// This host has just had no local port left towards the target.
     NoLocalPort,
     /// The target accepts connections and closes them without a byte.
     HangsUp,
-    /// A connect to the target has just failed, or its UDP clients get no answers. Only this reason
-    /// can start a backup.
+    /// The group is Up in the cluster, but its server gives this node's health check wrong answers.
+    WrongAnswers,
+    /// A connect to the target has just failed, or its UDP clients get no answers.
     Failed,
 }
 
@@ -94,8 +92,6 @@ pub(super) struct LastFailure {
     recovered: LastTime,
     /// When this host last had no local port left towards the target.
     lacked_port: LastTime,
-    /// When a health check of the target last passed.
-    check_passed: LastTime,
     /// Until when a check's answer from a UDP target outweighs silence towards clients, in [`Millis`].
     answers_check_until_ms: AtomicU64,
 }
@@ -110,16 +106,10 @@ impl TargetState {
         now.0 < self.failure.answers_check_until_ms.load(Ordering::Relaxed)
     }
 
-    /// Records the result of a health check of exactly this target. `answer_lasts` is set if the
-    /// check expects a UDP answer, and is the time until its next result at the latest.
-    pub(crate) fn note_check(&self, has_passed: bool, answer_lasts: Option<Duration>, now: Millis) {
+    /// Records the result of a UDP check of exactly this target, which expects an answer. `lasts` is
+    /// the time until the check's next result at the latest.
+    pub(crate) fn note_udp_check(&self, has_passed: bool, lasts: Duration, now: Millis) {
         let failure = &self.failure;
-        if has_passed {
-            failure.check_passed.note(now);
-        }
-        let Some(lasts) = answer_lasts else {
-            return;
-        };
         let until = if has_passed { now + lasts } else { now };
         failure
             .answers_check_until_ms
@@ -243,13 +233,6 @@ impl Group {
         if is_silence(error) && self.is_in_range(port) {
             self.counters.range_failure.set(error, began, now);
         }
-        self.note_failed_port(port, now);
-    }
-
-    fn note_failed_port(&self, port: Port, now: Millis) {
-        if !self.is_in_range(port) {
-            self.counters.single_port_failed.note(now);
-        }
     }
 
     /// Records that a UDP session has had no answer since it `began`. If that counts against the
@@ -257,7 +240,7 @@ impl Group {
     pub(crate) fn note_silence(&self, port: Port, miss: Miss, began: Millis) {
         if let Some(Target { state, .. }) = self.targets.get(port)
             && !state.answers_check(miss.at)
-            && state.misses.add(miss)
+            && state.misses.add_silence(miss)
         {
             self.note_failure(port, Errno::TIMEDOUT, began, miss.at);
         }
@@ -268,11 +251,22 @@ impl Group {
     pub(crate) fn note_hang_up(&self, port: Port, miss: Miss) -> bool {
         let is_data_port = !self.settings.service.single_ports.is_empty() && self.is_in_range(port);
         let target = self.targets.get(port).filter(|_| !is_data_port);
-        let counts = target.is_some_and(|it| it.state.misses.add(miss));
-        if counts {
-            self.note_failed_port(port, miss.at);
+        target.is_some_and(|it| {
+            let counts = it.state.misses.add_hang_up(miss);
+            self.counters.has_hang_ups.store(true, Ordering::Release);
+            counts
+        })
+    }
+
+    /// Records that the server has answered a client. Earlier hang-ups then count on none of its ports.
+    pub(crate) fn note_answer(&self) {
+        // Read before writing, so that the workers do not contend for the cache line.
+        let has_hang_ups = &self.counters.has_hang_ups;
+        if has_hang_ups.load(Ordering::Relaxed) && has_hang_ups.swap(false, Ordering::Acquire) {
+            for (_, target) in self.targets.all_used().filter(|it| !it.0.is_udp()) {
+                target.state.misses.excuse_hang_ups();
+            }
         }
-        counts
     }
 
     /// Returns the targets with recent hang-ups that count against them.
@@ -295,57 +289,23 @@ impl Group {
     pub(crate) fn doubt(&self, port: Port, key: impl Fn() -> u64, now: Millis) -> Option<Doubt> {
         let state = self.targets.used(port).map(|it| &*it.state);
         let is_due = state.and_then(|it| it.misses.is_due(&key, now));
-        let failure = self.failure_at(port);
-        if let Some(failure) = failure.filter(|it| !it.is_due(now)) {
+        if let Some(failure) = self.failure_at(port).filter(|it| !it.is_due(now)) {
             let is_udp_silence = port.is_udp() && failure.error == Errno::TIMEDOUT;
             return (!is_udp_silence || is_due != Some(true)).then_some(Doubt::Failed);
         }
-        // Send a client elsewhere after its own hang-up, even if that does not count. The balancer
-        // would otherwise choose the same group for it again and again.
-        let is_sticky = self.settings.service.sticky;
-        let own_lasts = if is_sticky {
-            OWN_HANG_UP_LASTS
-        } else {
-            PAUSE_AFTER_SILENCE
-        };
-        let own = state.and_then(|it| it.misses.missed_at(&key));
-        if !port.is_udp() && (is_due == Some(false) || own.is_some_and(|at| now < at + own_lasts)) {
+        if self.health.status_by_wrong_answers() != Status::Up {
+            return Some(Doubt::WrongAnswers);
+        }
+        // Send a sticky client elsewhere after its own hang-up, even if that does not count. Its stick
+        // was released, so the balancer would otherwise choose the same group again and again.
+        let own = state.filter(|_| self.settings.service.sticky);
+        let own = own.and_then(|it| it.misses.missed_at(&key));
+        let has_own = own.is_some_and(|at| now < at + OWN_HANG_UP_LASTS);
+        if !port.is_udp() && (is_due == Some(false) || has_own) {
             return Some(Doubt::HangsUp);
         }
-        let lacked_port = state.and_then(|it| it.failure.lacked_port.get());
-        if lacked_port.is_some_and(|at| now < at + PAUSE_AFTER_REFUSAL) {
-            return Some(Doubt::NoLocalPort);
-        }
-        // Let a try of this port go ahead. Otherwise two failed ports would keep each other untried.
-        let is_try = failure.is_some() || is_due.is_some();
-        (is_sticky && !is_try && self.other_failing_port(port, now).is_some())
-            .then_some(Doubt::OtherPort)
-    }
-
-    /// Returns a single port besides `port` that has failed clients recently. A failed connect is
-    /// outdated if a check of that port has passed since, or if the server has come back on `port`.
-    /// Misses are ignored while a UDP check of `port` gets answers.
-    pub(crate) fn other_failing_port(&self, port: Port, now: Millis) -> Option<Port> {
-        if !is_recent(self.counters.single_port_failed.get(), now) {
-            return None;
-        }
-        let own = self.targets.used(port).map(|it| &it.state);
-        let recovered = own.and_then(|it| it.failure.recovered.get());
-        let fails = |Target { state, .. }: &Target| {
-            let missed = state.misses.counted_at();
-            let failed = state.failure.get().map(|it| it.at);
-            let failed =
-                failed.filter(|_| failed >= recovered.max(state.failure.check_passed.get()));
-            let is_excused = missed.is_some() && own.is_some_and(|it| it.answers_check(now));
-            is_recent(failed.max(missed), now) && !is_excused
-        };
-        let singles = |protocol| {
-            let numbers = self.settings.service.single_ports_of(protocol).iter();
-            numbers.map(move |&it| Port::new(protocol, it))
-        };
-        singles(Protocol::Tcp)
-            .chain(singles(Protocol::Udp))
-            .find(|&it| it != port && self.targets.used(it).is_some_and(fails))
+        let lacked_port = state?.failure.lacked_port.get()?;
+        (now < lacked_port + PAUSE_AFTER_REFUSAL).then_some(Doubt::NoLocalPort)
     }
 
     /// Clears the failures of all targets. Call this when health checks or an operator bring the

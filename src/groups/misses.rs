@@ -1,14 +1,16 @@
 //! Decides when hang-ups and silence count against a server.
 //!
 //! A *miss* is a TCP connection that the server closes at once without a byte, or a UDP session
-//! whose expected answer does not come. The client may be at fault, as with a wrong secret. So misses
-//! count only if they meet several clients in a row, or a client that the target has answered before.
+//! whose expected answer does not come. The client may be the cause, as with a cancelled query or a wrong
+//! secret. So misses count only if several clients meet them in a row. Silence also counts if it meets
+//! a client that the target has answered before.
 
 use std::collections::BTreeSet;
 use std::hash::BuildHasher;
 use std::net::IpAddr;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::time::Duration;
 
 use foldhash::quality::FixedState;
 
@@ -18,10 +20,12 @@ use crate::util::locks::Lock;
 
 /// The number of client addresses whose misses in a row count against a target.
 const SEVERAL: usize = 3;
+/// The time within which `SEVERAL` addresses must meet hang-ups.
+const HANG_UPS_WITHIN: Duration = Duration::from_secs(10);
 /// The maximum number of missed clients that a target remembers. The oldest one is dropped first.
 const MAX_CLIENTS: usize = 16;
 
-/// Fingerprints of the pairs of a target and a client that it has answered. A pair replaces the one
+/// Fingerprints of the pairs of a UDP target and a client that it has answered. A pair replaces the one
 /// that has the same place, whose client then counts as never answered.
 static ANSWERED: [AtomicU32; 1 << 16] = [const { AtomicU32::new(0) }; 1 << 16];
 
@@ -33,7 +37,7 @@ pub(crate) struct Misses {
     /// Whether the server closes its sending side at once and then keeps receiving. The end of its
     /// stream is then no hang-up.
     pub only_receives: AtomicBool,
-    /// Whether the target has ever answered a client of this process.
+    /// Whether the TCP target has ever answered a client of this process.
     pub has_answered: AtomicBool,
 }
 
@@ -41,6 +45,8 @@ pub(crate) struct Misses {
 struct Series {
     /// The latest miss of each client, oldest first.
     misses: Vec<Miss>,
+    /// The latest hang-up of up to `SEVERAL` addresses since the group's last answer, newest first.
+    hang_ups: Vec<Miss>,
     /// Since when the misses count against the target, or `None` if they do not.
     counts_since: Option<Millis>,
     /// When any client last tried or missed the target.
@@ -72,8 +78,26 @@ impl Series {
 }
 
 impl Misses {
-    /// Records a miss. Returns whether the misses count against the target.
-    pub fn add(&self, miss: Miss) -> bool {
+    /// Records a UDP session without an answer. Returns whether the misses count against the target.
+    pub(super) fn add_silence(&self, miss: Miss) -> bool {
+        let (place, fingerprint) = self.fingerprint(miss.client);
+        self.add(miss, |series| {
+            let clients = BTreeSet::from_iter(series.misses.iter().map(|it| it.client));
+            clients.len() >= SEVERAL || place.load(Ordering::Relaxed) == fingerprint
+        })
+    }
+
+    /// Records a hang-up. Returns whether the misses count against the target.
+    pub(super) fn add_hang_up(&self, miss: Miss) -> bool {
+        self.add(miss, |Series { hang_ups, .. }| {
+            hang_ups.retain(|it| it.client != miss.client && miss.at <= it.at + HANG_UPS_WITHIN);
+            hang_ups.truncate(SEVERAL - 1);
+            hang_ups.insert(0, miss);
+            hang_ups.len() == SEVERAL
+        })
+    }
+
+    fn add(&self, miss: Miss, begins_to_count: impl FnOnce(&mut Series) -> bool) -> bool {
         let mut series = self.series.locked();
         self.has_any.store(true, Ordering::Relaxed);
         let series = series.get_or_insert_default();
@@ -84,15 +108,21 @@ impl Misses {
             misses.remove(0);
         }
         misses.push(miss);
-        let clients = BTreeSet::from_iter(misses.iter().map(|it| it.client));
-        let (place, fingerprint) = self.fingerprint(miss.client);
-        if clients.len() >= SEVERAL || place.load(Ordering::Relaxed) == fingerprint {
+        if begins_to_count(series) {
             series.counts_since.get_or_insert(miss.at);
         }
         series.counts_since.is_some()
     }
 
-    /// Records that the target has answered a client, which ends the series of misses.
+    /// Stops counting the hang-ups so far against the target. Their own clients still prefer other groups.
+    pub(super) fn excuse_hang_ups(&self) {
+        self.with_series(|series| {
+            series.hang_ups.clear();
+            series.counts_since = None;
+        });
+    }
+
+    /// Records that a UDP target has answered a client, which ends the series of misses.
     pub fn note_answer(&self, client: IpAddr) {
         self.clear();
         // Write only changes, so that the workers do not contend for cache lines.
@@ -100,6 +130,11 @@ impl Misses {
         if place.load(Ordering::Relaxed) != fingerprint {
             place.store(fingerprint, Ordering::Relaxed);
         }
+    }
+
+    /// Records that a TCP target has sent a connection's first byte, which ends the series of misses.
+    pub fn note_first_byte(&self) {
+        self.clear();
         if self.only_receives.load(Ordering::Relaxed) || !self.has_answered.load(Ordering::Relaxed)
         {
             self.has_answered.store(true, Ordering::Relaxed);

@@ -85,9 +85,9 @@ impl StateCell {
     }
 }
 
-/// The owner of sessions that must be reviewed when a group's state changes.
+/// The owner of sessions or health checks that must be reviewed when a group's state changes.
 pub(crate) trait Reviewer: Send + Sync {
-    /// Starts a review of all sessions. Must not block.
+    /// Starts the review. Must not block.
     fn start_review(&self);
 }
 

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use arc_swap::ArcSwapOption;
 
 use super::changes::note_change;
-use super::state::StateCell;
+use super::state::{StateCell, request_review};
 use super::udp::FailedChecks;
 use super::{TargetState, Targets};
 use crate::config::{Protocol, TargetAddr};
@@ -100,10 +100,11 @@ pub struct SharedStatus {
     status: StateCell,
     with_reason: Mutex<(Status, Arc<str>)>,
     first_check: AtomicU8,
+    by_wrong_answers: AtomicU8,
     /// The time since which checks have had no response from the server's host, in [`Millis`]. It
     /// is 0 while the host responds.
     unreachable_since_ms: AtomicU64,
-    /// The end of the last time in which no group of the service was Up, in [`Millis`]. It is
+    /// The end of the last time in which no group of the service worked, in [`Millis`]. It is
     /// `u64::MAX` while that lasts.
     awaited_until_ms: AtomicU64,
     failed_checks: ArcSwapOption<FailedChecks>,
@@ -117,6 +118,7 @@ impl SharedStatus {
             status: StateCell::new(status as u64),
             with_reason: Mutex::new((status, Arc::from(reason))),
             first_check: AtomicU8::new(FirstCheck::Passed as u8),
+            by_wrong_answers: AtomicU8::new(Status::Up as u8),
             unreachable_since_ms: AtomicU64::new(0),
             awaited_until_ms: AtomicU64::new(0),
             failed_checks: ArcSwapOption::empty(),
@@ -157,6 +159,16 @@ impl SharedStatus {
             self.first_check.swap(first as u8, Ordering::Release),
             first as u8,
         );
+    }
+
+    /// Returns the status that those checks ask for which are failing on this node by a wrong answer.
+    /// A check with `rise = "manual"` counts as Disabled. Other nodes' results are not considered.
+    pub(crate) fn status_by_wrong_answers(&self) -> Status {
+        Status::from_number(self.by_wrong_answers.load(Ordering::Relaxed).into())
+    }
+
+    pub(crate) fn set_status_by_wrong_answers(&self, status: Status) {
+        self.by_wrong_answers.store(status as u8, Ordering::Relaxed);
     }
 
     /// Returns the time since which a check has had no response from the server's host, not even a
@@ -205,12 +217,12 @@ impl SharedStatus {
         ))
     }
 
-    /// Records whether clients wait for this group, because no group of its service is Up.
+    /// Records whether clients wait for this group, because no group of its service works.
     pub(crate) fn set_awaited(&self, is_awaited: bool, now: Millis) {
-        if is_awaited {
-            self.awaited_until_ms.store(u64::MAX, Ordering::Relaxed);
-        } else {
+        if !is_awaited {
             self.awaited_until_ms.fetch_min(now.0, Ordering::Relaxed);
+        } else if self.awaited_until_ms.swap(u64::MAX, Ordering::Relaxed) != u64::MAX {
+            request_review(); // lets the health checks count a pass that the group already has
         }
     }
 

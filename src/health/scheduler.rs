@@ -7,12 +7,12 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use crossbeam_channel::{Receiver, Sender, never, select, unbounded};
+use crossbeam_channel::{Receiver, Sender, bounded, never, select, unbounded};
 use log::Level;
 
 use crate::config::{Protocol, TargetAddr};
 use crate::groups::TargetState;
-use crate::groups::state::batch;
+use crate::groups::state::{self, Reviewer, batch};
 use crate::logging::RateLimit;
 use crate::net::address::Endpoint;
 use crate::net::resolve::Resolver;
@@ -20,7 +20,7 @@ use crate::util::clock::Clock;
 use crate::util::watched_loops::WatchedLoop;
 
 use super::Dependencies;
-use super::checks::{OnChange, SaveMode, SharedChecks, TargetKey};
+use super::checks::{OnChange, SaveMode, SharedChecks, StateChange, TargetKey};
 use super::plan::ConnectOptions;
 use super::pool::{Job, JobResult, Pool};
 use super::probe::{Failure, NotRun, Outcome};
@@ -135,14 +135,24 @@ pub(super) fn start(
     Ok((sender, thread))
 }
 
+impl Reviewer for Sender<()> {
+    fn start_review(&self) {
+        let _ = self.try_send(()); // if the channel is full, a review is due anyway
+    }
+}
+
 impl Scheduler {
     fn run(mut self) {
+        let (reviewer, reviews) = bounded(1);
+        let reviewer: Arc<dyn Reviewer> = Arc::new(reviewer);
+        state::subscribe(Arc::downgrade(&reviewer));
         self.update_timetable();
         loop {
             self.watched.alive();
             let waited = Stopwatch::start(self.clock);
             select! {
                 recv(self.watchdog) -> _ => {}
+                recv(reviews) -> _ => self.rise_awaited(),
                 recv(self.results) -> result => if let Ok(result) = result {
                     self.finish(result);
                 },
@@ -335,18 +345,39 @@ impl Scheduler {
         self.apply(key, &outcome, took);
     }
 
+    fn rise_awaited(&self) {
+        let writer = self.checks.write();
+        batch(|| {
+            let changes = writer.checks().rise_all_awaited(self.clock.now());
+            changes.iter().for_each(|it| self.report(it));
+        });
+    }
+
+    fn report(&self, change: &StateChange) {
+        if let Some(votes) = &self.votes {
+            votes.wake();
+        }
+        change.report(&self.on_change);
+    }
+
     /// Records the outcome of a check, and reports the change if the target's state has changed.
     fn apply(&mut self, key: TargetKey, outcome: &Outcome, took: Duration) {
         // Hold the write lock until the change is reported, so that a reload cannot report its
         // later changes first.
         let writer = self.checks.write();
         batch(|| {
+            let before = writer.checks().latest_result_of_group(key);
             let change = writer.checks().note(key, outcome, took, self.clock.now());
+            let after = writer.checks().latest_result_of_group(key);
             if let Some(change) = change {
-                if let Some(votes) = &self.votes {
-                    votes.wake();
-                }
-                change.report(&self.on_change);
+                self.report(&change);
+            } else if let Some((group, has_failed)) = after.filter(|_| after != before) {
+                let result = if has_failed { "failed" } else { "passed" };
+                (self.on_change)(
+                    group,
+                    &format!("its latest health check has {result}"),
+                    Level::Debug,
+                );
             }
         });
 

@@ -154,13 +154,19 @@ impl HealthView {
 
     /// If a check of the group is failing on this node but passing on a live node, returns the
     /// longest time for which the checks' different timing can explain that. Otherwise returns
-    /// `None`. Checks with `fall_action = "Up"` are ignored.
-    pub(crate) fn failing_here(&self, group: GroupId) -> Option<Duration> {
+    /// `None`. Checks with `fall_action = "Up"` are ignored, and with `accepts_any_answer` also those
+    /// that fail by a wrong answer.
+    pub(crate) fn failing_here(
+        &self,
+        group: GroupId,
+        accepts_any_answer: bool,
+    ) -> Option<Duration> {
         let state = self.votes.as_ref()?.state();
         let passes = |vote: Vote| vote.counts && vote.state == CheckState::Passing;
         let checks = self.checks.read();
         deciding_checks(checks.checks_of(group))
             .filter(|check| check.state() == CheckState::Failing)
+            .filter(|check| !(accepts_any_answer && check.fails_by_wrong_answers()))
             .filter(|check| {
                 state
                     .votes(checks.cluster_ids.key(group, check))

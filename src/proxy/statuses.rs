@@ -24,7 +24,7 @@ pub struct Statuses {
     /// The last logged status of each group. The key is the stick id, which stays the same when a
     /// reload renumbers the groups.
     logged: Mutex<HashMap<StickId, Status>>,
-    /// The services in which no group is Up.
+    /// The services in which no group is Up and has passed its latest checks.
     outages: Mutex<HashSet<ServiceId>>,
 }
 
@@ -96,8 +96,9 @@ impl Statuses {
         }
     }
 
-    /// Tells the health checks whether the service has no group that is Up, so that one pass brings a
-    /// group back. `key = "everybody"` keeps its `rise`, as the first group back gets all clients.
+    /// Tells the health checks whether the service has no group that is Up and has passed its latest
+    /// checks, so that one pass brings a group back. `key = "everybody"` keeps its `rise`, as the first
+    /// group back gets all clients.
     fn note_outage(&self, generation: &Generation, service: &ServiceSettings) {
         let (groups, now) = (
             || generation.groups.of_service(service.id),
@@ -106,7 +107,9 @@ impl Statuses {
         // A group that `clients` reserves is no help to all other clients.
         let are_all_reserved = groups().all(|it| it.settings.is_reserved());
         let helps = |it: &Group| {
-            it.status() == Status::Up && (are_all_reserved || !it.settings.is_reserved())
+            it.status() == Status::Up
+                && it.health.failed_checks().is_none()
+                && (are_all_reserved || !it.settings.is_reserved())
         };
         let is_outage =
             !service.client_key(self.shared.key_type).is_everybody() && !groups().any(helps);
@@ -116,11 +119,12 @@ impl Statuses {
         } else if !outages.remove(&service.id) {
             return;
         }
-        for group in groups() {
-            group
-                .health
-                .set_awaited(is_outage && group.intended_status() == Status::Up, now);
-        }
+        state::batch(|| {
+            for group in groups() {
+                let is_awaited = is_outage && group.intended_status() == Status::Up;
+                group.health.set_awaited(is_awaited, now);
+            }
+        });
     }
 
     /// Logs the group's status if it has changed, and returns whether it has. Also begins the slow

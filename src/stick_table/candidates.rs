@@ -7,7 +7,7 @@
 //! 2. Its `clients` setting matches the client most closely.
 //! 3. It has passed its health checks at least once, unless no group has.
 //! 4. It has the lowest `backup` rank among the groups that have not just failed.
-//! 5. It neither hangs up nor has another port that fails, unless all remaining groups do.
+//! 5. It does not hang up, unless all remaining groups do.
 //!
 //! `balance` then chooses among the remaining groups.
 
@@ -48,28 +48,22 @@ pub(crate) fn candidates_for<'g>(
             let failure = group.failure_at(port);
             // Move on to the next backup rank only if every group of this rank has failed. A group
             // that was tried without a failure is merely full, and backups take no overflow.
-            allows_backup &= failure.is_some() && failed_connect_allows_backup(group, key);
-            match doubt(group, port, key, now) {
+            let doubt = doubt(group, port, key, now);
+            allows_backup &= if doubt == Some(Doubt::WrongAnswers) {
+                // A check that disables its group must not start a second writer from one node.
+                group.health.status_by_wrong_answers() == Status::Draining
+            } else {
+                failure.is_some() && failed_connect_allows_backup(group, key)
+            };
+            match doubt {
                 _ if is_tried(group) => {}
-                Some(Doubt::Failed) => failed.push(group),
+                Some(Doubt::Failed | Doubt::WrongAnswers) => failed.push(group),
                 doubt => working.push((doubt, group)),
             }
         }
         if let Some(least) = working.iter().map(|it| it.0).min() {
-            // A group that fails only on another port takes the overflow of full groups.
-            let has_room = working
-                .iter()
-                .any(|(doubt, it)| doubt.is_none() && it.counters.slots.has_room());
-            let most = if has_room {
-                None
-            } else {
-                least.max(Some(Doubt::OtherPort))
-            };
-            return working
-                .into_iter()
-                .filter(|it| it.0 <= most)
-                .map(|it| it.1)
-                .collect();
+            let best = working.into_iter().filter(|it| it.0 == least);
+            return best.map(|it| it.1).collect();
         }
         if last_resort.is_empty() {
             last_resort = failed;

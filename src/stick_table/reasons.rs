@@ -68,14 +68,11 @@ pub(crate) fn exclusions<'g>(
             format!("has just failed a connect: {}", failure.error)
         }
         _ if Some(group.backup_rank()) > rank => "is a backup".to_owned(),
-        _ => match (
-            doubt(group, port, key, now),
-            group.other_failing_port(port, now),
-        ) {
-            (Some(Doubt::NoLocalPort), _) => {
+        _ => match doubt(group, port, key, now) {
+            Some(Doubt::NoLocalPort) => {
                 "is passed over, since no local port is left for it".to_owned()
             }
-            (Some(Doubt::OtherPort), Some(other)) => format!("fails the clients of port {other}"),
+            Some(Doubt::WrongAnswers) => "fails a health check on this node".to_owned(),
             _ => "has closed connections without a byte".to_owned(),
         },
     };

@@ -1,10 +1,14 @@
 //! `/api/v1/ready`: which nodes should get the traffic.
 
+use std::io::Write;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 
-use crate::support::cluster::{ClusterConfig, TestCluster, api};
+use crate::layouts::{PORT, Site, greet};
+use crate::support::backend::Conn;
+use crate::support::cluster::{ClusterConfig, TestCluster, api, network};
 use crate::support::stopped_thread::StoppedThread;
 use crate::support::{eventually, process, proxy};
 
@@ -25,7 +29,12 @@ fn start(nodes: &[usize], no_quorum: &str) -> TestCluster {
     });
     let cluster = TestCluster::started_with(config, nodes.len());
     wait_ready(&cluster, nodes);
-    // Until then, one node's checks alone could take a group out.
+    wait_votes(&cluster, nodes);
+    cluster
+}
+
+/// Waits until one node's checks alone can no longer take a group out.
+fn wait_votes(cluster: &TestCluster, nodes: &[usize]) {
     eventually("the votes of all nodes count", || {
         let page = api::get(cluster.node(1).host(), 1, "/api/v1/healthchecks");
         page.is_some_and(|(_, it)| {
@@ -36,7 +45,6 @@ fn start(nodes: &[usize], no_quorum: &str) -> TestCluster {
                 == nodes.len()
         })
     });
-    cluster
 }
 
 fn is_ready(cluster: &TestCluster, node: usize) -> bool {
@@ -248,4 +256,36 @@ fn a_node_that_finds_no_leader_after_an_upgrade_does_not_stay_ready() {
     });
     wait_ready(&cluster, &ALL);
     assert!(cluster.node_mut(1).process_mut().follow_upgrade().success());
+}
+
+#[test]
+#[ignore = "takes long, needs root"]
+fn a_node_that_gets_wrong_answers_stays_ready_while_another_server_passes() {
+    /// The servers with a lower number than this have reached their limit for the address of node 1.
+    static FULL: AtomicUsize = AtomicUsize::new(0);
+    let serve = |conn: Conn| {
+        let is_full = conn.name.parse::<usize>().unwrap() < FULL.load(Ordering::SeqCst);
+        if is_full && conn.peer.ip() == network::address(1) {
+            let _ = (&*conn.stream).write_all(b"too many connections\n");
+        } else {
+            greet(conn);
+        }
+    };
+    let mut site = Site::new(&[1, 2]);
+    let _servers = [0, 1].map(|it| site.server(it, &[PORT], serve));
+    site.start(&format!(
+        "ports = 5290\ngroups.0.portmap = '$0'\ngroups.1.portmap = '$1'\n\
+         [[healthchecks]]\n{CHECK}\nsteps = [{{ expect_regex = '^[01]' }}]"
+    ));
+    wait_ready(&site.cluster, &[1, 2]);
+    wait_votes(&site.cluster, &[1, 2]);
+    FULL.store(1, Ordering::SeqCst);
+    eventually("new clients avoid the full server", || {
+        site.command("explain 192.0.2.1")
+            .contains("group 0 fails a health check on this node")
+    });
+    assert_eq!(site.ask_all(0..3), "111");
+    assert_stay_ready(&site.cluster, &[1, 2], A_WHILE);
+    FULL.store(2, Ordering::SeqCst);
+    wait_ready(&site.cluster, &[2]);
 }

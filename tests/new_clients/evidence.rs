@@ -1,4 +1,4 @@
-//! Hang-ups, silence and failing ports steer new clients away, but only with enough evidence.
+//! Hang-ups and silence steer new clients away, but only with enough evidence.
 
 use std::io::Write;
 use std::net::Shutdown;
@@ -10,12 +10,13 @@ use crate::support::{client, eventually};
 
 in_both_layouts! {
     hang_ups_of_three_clients_count_and_release_their_sticks,
-    one_hang_up_counts_for_an_answered_client_who_keeps_its_group,
+    cancels_of_two_clients_do_not_count,
+    an_answer_on_another_port_outweighs_hang_ups,
     hang_ups_start_no_backup_and_override_no_reservation,
     a_stick_is_released_only_if_all_its_connections_are_hung_up_on,
     a_queue_is_better_than_a_server_that_hangs_up,
     uploads_and_empty_downloads_are_no_evidence,
-    a_failing_single_port_ranks_its_group_behind_its_equals,
+    a_closed_port_is_a_warning_and_costs_its_group_no_clients_of_other_ports,
     silence_counts_for_several_clients_but_not_for_one,
     silence_proves_nothing_while_a_check_gets_answers,
 }
@@ -60,28 +61,58 @@ fn hang_ups_of_three_clients_count_and_release_their_sticks(mut site: Site) {
     );
 }
 
-fn one_hang_up_counts_for_an_answered_client_who_keeps_its_group(mut site: Site) {
-    let (server, _other) = (
-        site.server(0, &[PORT], greet),
-        site.server(1, &[PORT], greet),
-    );
-    site.start(&format!("ports = 5290\n{TWO}"));
-    assert_eq!(site.ask(0, PORT), "0");
-    drop(server);
-    let server = site.server(0, &[PORT], |conn| {
+fn cancels_of_two_clients_do_not_count(mut site: Site) {
+    // Like PostgreSQL, the servers close the connection of a cancel request without a byte.
+    let _servers = [0, 1].map(|it| {
+        site.server(it, &[PORT], |conn| {
+            if client::read_line(&conn.stream).is_ok_and(|it| it == "query") {
+                greet(conn);
+            }
+        })
+    });
+    site.start(&format!(
+        "ports = 5290\nsticky = false\nbalance = 'round-robin'\n{TWO}"
+    ));
+    let send = |client, line: &str| {
+        let mut stream = site.connect(client, PORT);
+        stream.write_all(line.as_bytes()).unwrap();
+        greeting(&stream)
+    };
+    for client in [0, 1] {
+        let lines = [
+            "query\n", "query\n", "cancel\n", "query\n", "query\n", "query\n",
+        ];
+        assert_eq!(lines.map(|it| send(client, it)).concat(), "01-101");
+    }
+    assert_eq!([0, 0, 1, 1].map(|it| send(it, "cancel\n")).concat(), "----");
+    assert!(!site.command("status").contains("Failing"));
+}
+
+fn an_answer_on_another_port_outweighs_hang_ups(mut site: Site) {
+    let _resetting = site.server(0, &[PORT], |conn| {
+        let _ = client::read_line(&conn.stream);
         socket2::SockRef::from(&*conn.stream)
             .set_linger(Some(Duration::ZERO))
             .unwrap();
     });
-    assert_eq!(site.ask_all(0..5), "-1111");
-    assert!(site.command("status").contains(HANGS_UP));
-    drop(server);
-    let _server = site.server(0, &[PORT], greet);
-    assert_eq!(site.ask(0, PORT), "0");
-    eventually("the warning ends", || {
-        !site.command("status").contains(HANGS_UP)
-    });
-    assert_eq!(site.ask_all(5..7), "00");
+    let _echo = site.server(0, &[SECOND], |conn| drop(conn.echo()));
+    site.start("ports = [5290, 5291]\nservers = ['$0']");
+    let count_after = |robots: std::ops::Range<u32>| {
+        for mut stream in robots.map(|it| site.connect(it, PORT)) {
+            stream.write_all(b"\n").unwrap();
+            assert_eq!(greeting(&stream), "-");
+        }
+        site.command("status").contains(HANGS_UP)
+    };
+    let [first, late] = [8, 9].map(|it| site.connect(it, SECOND));
+    assert!(!count_after(0..2));
+    // The second exchange ends after the worker has recorded the first answer.
+    (0..2).for_each(|_| client::exchange(&first, b"hello").unwrap());
+    assert!(!count_after(2..4));
+    std::thread::sleep(Duration::from_secs(1)); // a first byte is an answer at any age
+    assert!(count_after(4..7));
+    (0..2).for_each(|_| client::exchange(&late, b"hello").unwrap());
+    assert!(!count_after(7..8));
 }
 
 fn hang_ups_start_no_backup_and_override_no_reservation(mut site: Site) {
@@ -171,29 +202,17 @@ fn uploads_and_empty_downloads_are_no_evidence(mut site: Site) {
     assert!(!site.command("status").contains("hangs up"));
 }
 
-fn a_failing_single_port_ranks_its_group_behind_its_equals(mut site: Site) {
-    let _servers = [0, 1, 2].map(|it| site.server(it, &[PORT], greet));
+fn a_closed_port_is_a_warning_and_costs_its_group_no_clients_of_other_ports(mut site: Site) {
+    let _servers = [0, 1].map(|it| site.server(it, &[PORT], greet));
     site.start(&format!(
-        "ports = [5290, 5291, '5300-5309']\nconnect_timeout = 0.5\n{TWO}\n\
-         groups.2 = {{ portmap = '$2', backup = true }}"
+        "ports = [5290, 5291]\nconnect_timeout = 0.5\n{TWO}"
     ));
-    assert_eq!([PORT, 5300].map(|it| site.ask(0, it)), ["0", "-"]);
-    assert_eq!(
-        site.ask_all(1..4),
-        "101",
-        "a port of a range is no evidence"
-    );
-    assert_eq!(site.ask(0, SECOND), "-");
-    assert_eq!(site.ask_all(4..8), "1111");
+    assert_eq!([PORT, SECOND].map(|it| site.ask(0, it)), ["0", "-"]);
+    assert_eq!(site.ask_all(1..6), "10101");
     assert!(
         site.command("status")
             .contains("refuses the clients of port 5291")
     );
-    assert_eq!(site.ask(1, SECOND), "-");
-    assert_eq!(site.ask_all(8..10), "00", "the backup stays unused");
-    let _mended = site.server(1, &[SECOND], greet);
-    assert_eq!(site.ask(1, SECOND), "1");
-    assert_eq!(site.ask_all(10..12), "11");
 }
 
 /// Lets each client send a datagram that gets no answer, and waits until its session has ended.

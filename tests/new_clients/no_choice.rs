@@ -1,10 +1,12 @@
 //! Nobody is refused whom a server could take.
 
 use crate::layouts::*;
+use crate::services::cluster::config;
 use crate::support::{eventually, netns};
 
 in_both_layouts! {
     after_an_outage_one_pass_brings_back_each_group_without_an_order,
+    an_earlier_pass_counts_at_the_first_failed_check_of_the_last_server,
     everybody_waits_for_rise_after_an_outage,
     a_new_client_waits_for_the_only_server,
     a_queue_has_no_limit_of_its_own,
@@ -51,6 +53,35 @@ fn after_an_outage_one_pass_brings_back_each_group_without_an_order(mut site: Si
     drop(later);
     site.wait_statuses(&["Up", "Draining"]);
     expect_to_stay_out(&site, 1);
+}
+
+fn an_earlier_pass_counts_at_the_first_failed_check_of_the_last_server(mut site: Site) {
+    let second = site.server(1, &[PORT], greet);
+    let file = |interval| {
+        format!(
+            "{GROUPS}\ngroups.0.healthchecks = [{{ interval = {interval}, fall = 1, rise = 1000 }}]\n\
+             groups.1.healthchecks = [{{ interval = 0.5, timeout = 0.5, fall = 1000 }}]"
+        )
+    };
+    site.start(&file(600));
+    site.wait_statuses(&["Draining", "Up"]);
+    wait_check_state(&site, 0, "failing");
+    // The edited check runs once at the reload, and not again during the test.
+    let _first = site.server(0, &[PORT], greet);
+    for node in 1..=site.peers.len().max(1) {
+        let reloaded = site
+            .cluster
+            .node_mut(node)
+            .reload(&config(site.peers, &file(601)));
+        assert_eq!(reloaded.code, 0);
+        eventually("the check passes", || {
+            site.page_of(node, "healthchecks")[0]["targets"][0]["last_result"] == "passed"
+        });
+    }
+    site.wait_statuses(&["Draining", "Up"]);
+    drop(second);
+    site.wait_statuses(&["Up", "Up"]);
+    assert_eq!(site.ask(0, PORT), "0");
 }
 
 fn everybody_waits_for_rise_after_an_outage(mut site: Site) {

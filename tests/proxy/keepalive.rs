@@ -7,6 +7,7 @@ use std::io::Write;
 use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::time::Duration;
 
+use crate::layouts::{self, Site};
 use crate::support;
 use rustix::process::Signal;
 use socket2::SockRef;
@@ -17,8 +18,8 @@ use support::{Backend, Fleet, Proxy, eventually, netns, process};
 const PORT: u16 = 5280;
 /// More than the kernel buffers for a receiver that does not read.
 const SIZE: usize = 24 * 1024 * 1024;
-/// More than three times what `tcp_keepalive = 1` allows.
-const PAUSE: Duration = Duration::from_secs(7);
+/// More than the 10 s of silence that `tcp_keepalive = 1` allows.
+const PAUSE: Duration = Duration::from_secs(12);
 
 /// A backend that sends [`SIZE`] bytes after its name, in pieces of `piece` bytes.
 fn sender(fleet: &Fleet, piece: usize) -> Backend {
@@ -158,7 +159,7 @@ fn vanishing_client(keepalive: u32) -> (Fleet, Proxy, TcpStream) {
 
 #[test]
 #[ignore = "takes long"]
-fn a_client_that_vanishes_is_noticed_by_three_keep_alive_probes() {
+fn a_client_that_vanishes_is_noticed_by_nine_keep_alive_probes() {
     netns::in_new_namespace(|| {
         let (fleet, proxy, stream) = vanishing_client(2);
         netns::ip("address del 10.9.0.2/24 dev void0").unwrap();
@@ -166,7 +167,7 @@ fn a_client_that_vanishes_is_noticed_by_three_keep_alive_probes() {
         let session = proxy.log.wait_session("the vanished one", |_| true);
         assert_eq!(session.end, "client_lost");
         // The probes, and the reset.
-        assert_eq!(packets_into_the_void() - before, 3 + 1);
+        assert_eq!(packets_into_the_void() - before, 9 + 1);
         eventually("the target is told", || fleet.backends[0].open() == 0);
         drop(stream);
     });
@@ -222,4 +223,42 @@ fn a_client_that_vanishes_is_noticed_by_a_proxy_that_stalls_repeatedly() {
             sessions.iter().any(|session| session.end == "client_lost")
         });
     });
+}
+
+#[test]
+#[ignore = "takes very long, needs root"]
+fn idle_connections_outlive_a_network_that_is_away_for_100_s() {
+    let mut site = Site::new(&[]);
+    let _server = site.server(0, &[layouts::PORT, layouts::SECOND], layouts::greet);
+    site.start(
+        "ports = 5290\nservers = ['$0']\n\
+         services.checked = { ports = 5291, servers = ['$0'], healthchecks = [{}] }",
+    );
+    // The connections have been idle for 0 to 58 s when the network goes.
+    let mut streams = Vec::new();
+    for pause in [0, 18, 20, 20] {
+        std::thread::sleep(Duration::from_secs(pause));
+        streams.extend([layouts::PORT, layouts::SECOND].map(|it| site.connect(0, it)));
+    }
+    assert!(streams.iter().all(|it| layouts::greeting(it) == "0"));
+    site.cluster.network.drop_packets(1, "iifname != lo");
+    std::thread::sleep(Duration::from_secs(100));
+    site.cluster.network.pass_packets(1);
+    site.wait_statuses(&["Up", "Up"]);
+    for stream in &streams {
+        client::exchange(stream, b"still there").unwrap();
+    }
+}
+
+#[test]
+#[ignore = "needs root"]
+fn an_upgrade_gives_the_listeners_of_an_older_version_nine_probes() {
+    use rustix::net::sockopt;
+    let fleet = Fleet::new(1);
+    let mut proxy = Proxy::builder(&fleet.settings).installed().start();
+    let mut listeners = process::copy_descriptors(proxy.pid());
+    listeners.retain(|it| rustix::net::getsockname(it) == Ok(fleet.listener(PORT).into()));
+    sockopt::set_tcp_keepcnt(&listeners[0], 3).unwrap();
+    proxy.upgrade();
+    assert_eq!(sockopt::tcp_keepcnt(&listeners[0]), Ok(9));
 }

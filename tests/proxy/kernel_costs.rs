@@ -2,12 +2,13 @@
 
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
+use std::os::fd::{AsRawFd, OwnedFd};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
 use crate::support::far_link::FarLink;
 use crate::support::host::Host;
-use crate::support::{Proxy, client, netns, real};
+use crate::support::{Proxy, client, netns, process, real};
 
 const MIB: usize = 1 << 20;
 
@@ -99,6 +100,64 @@ fn a_slow_receiver_costs_little_memory_until_it_becomes_fast() {
     }
 }
 
+/// Links two hosts as 10.0.0.1 and 10.0.0.2.
+fn link(near: &Host, far: &Host, round_trip: Duration) -> FarLink {
+    let link = FarLink::new([near, far], round_trip / 2, 0);
+    for (host, last) in [(near, 1), (far, 2)] {
+        host.ip("link set far mtu 9000 txqueuelen 10000");
+        host.ip(format!("address add 10.0.0.{last}/24 dev far"));
+    }
+    link
+}
+
+/// Returns how many sockets of the proxy have a receive buffer that the kernel may not enlarge.
+fn locked_buffers(proxy: &Proxy) -> usize {
+    let lock = |socket: &OwnedFd| {
+        let (mut bits, mut size) = (0_i32, 4);
+        let (level, option) = (libc::SOL_SOCKET, libc::SO_BUF_LOCK);
+        // SAFETY: `bits` has `size` bytes. It stays 0 for a descriptor that is no socket.
+        unsafe {
+            libc::getsockopt(
+                socket.as_raw_fd(),
+                level,
+                option,
+                (&raw mut bits).cast(),
+                &raw mut size,
+            )
+        };
+        bits
+    };
+    let sockets = process::copy_descriptors(proxy.pid());
+    sockets.iter().filter(|&it| lock(it) & 2 != 0).count()
+}
+
+#[test]
+#[ignore = "needs root"]
+fn only_a_sender_within_half_a_millisecond_gets_a_locked_buffer() {
+    for is_server_far in [false, true] {
+        let (proxy, near) = proxy_for(if is_server_far {
+            "10.0.0.2"
+        } else {
+            "10.0.0.1"
+        });
+        let far = Host::new().unwrap();
+        let _link = link(&near, &far, Duration::from_millis(1));
+        let mut hosts = [&far, &near];
+        hosts.rotate_left(is_server_far.into());
+        let mut ends = connect(hosts[0], "10.0.0.1:5280", &listen(hosts[1]));
+        ends.rotate_left(is_server_far.into());
+        // The far end sends first, and then the near end.
+        for locked in [0, kernel_is_at_least([5, 14]).into()] {
+            for _ in 0..20 {
+                ends[0].write_all(&[0; 10_000]).unwrap();
+                receive(&ends[1], 10_000);
+            }
+            assert_eq!(locked_buffers(&proxy), locked);
+            ends.reverse();
+        }
+    }
+}
+
 #[test]
 #[ignore = "takes long, needs root"]
 fn a_download_fills_a_link_with_a_round_trip_of_100_ms_on_either_side() {
@@ -111,11 +170,7 @@ fn a_download_fills_a_link_with_a_round_trip_of_100_ms_on_either_side() {
             }),
             Host::new().unwrap(),
         );
-        let _link = FarLink::new([&near, &far], Duration::from_millis(50), 0);
-        for (host, last) in [(&near, 1), (&far, 2)] {
-            host.ip("link set far mtu 9000 txqueuelen 10000");
-            host.ip(format!("address add 10.0.0.{last}/24 dev far"));
-        }
+        let _link = link(&near, &far, Duration::from_millis(100));
         let (clients, server, direct) = if is_server_far {
             (&near, listen(&far), "10.0.0.2:5281")
         } else {

@@ -163,3 +163,18 @@ pub fn wake_ups(pid: u32, name: &str) -> u64 {
         .filter_map(count)
         .sum()
 }
+
+/// Returns copies of a process's descriptors, through which a test can read the options of its sockets.
+pub fn copy_descriptors(pid: u32) -> Vec<std::os::fd::OwnedFd> {
+    use rustix::process::{Pid, PidfdFlags, PidfdGetfdFlags, pidfd_getfd, pidfd_open};
+    let process = pidfd_open(
+        Pid::from_raw(pid.cast_signed()).unwrap(),
+        PidfdFlags::empty(),
+    )
+    .unwrap();
+    let entries = fs::read_dir(format!("/proc/{pid}/fd")).unwrap();
+    let numbers = entries.filter_map(|it| it.ok()?.file_name().to_str()?.parse().ok());
+    numbers
+        .filter_map(|it| pidfd_getfd(&process, it, PidfdGetfdFlags::empty()).ok())
+        .collect()
+}

@@ -54,8 +54,8 @@ fn far_client(far: &Host, from: &str, to: &str) -> UdpClient {
 }
 
 /// A proxy on all addresses of this host, in front of a server on another port.
-fn on_all_addresses(scene: &Scene, server: SocketAddr) -> Proxy {
-    let settings = scene.settings().bind(&[Ipv6Addr::UNSPECIFIED.into()]);
+fn on_all_addresses(settings: Settings, server: SocketAddr) -> Proxy {
+    let settings = settings.bind(&[Ipv6Addr::UNSPECIFIED.into()]);
     let settings = settings.ports(&[]).udp_ports(&[PORT]).set("workers", 1);
     Proxy::start(&settings.group_ports(0, &[(PORT, server.to_string())]))
 }
@@ -113,7 +113,10 @@ fn answers_from_a_link_local_address_have_their_interface() {
     with_link(|far| {
         let scene = Scene::new(0);
         let _server = UdpServer::start("g0", scene.fleet.block.backend(0), &[OTHER]);
-        let _proxy = on_all_addresses(&scene, (scene.fleet.block.backend(0), OTHER).into());
+        let _proxy = on_all_addresses(
+            scene.settings(),
+            (scene.fleet.block.backend(0), OTHER).into(),
+        );
         for from in ["fe80::2", "2001:db8::2"] {
             for to in ["fe80::1", "2001:db8::1"] {
                 assert_eq!(far_client(far, from, to).ask(), "g0");
@@ -131,7 +134,8 @@ fn unplugged_clients_cost_others_no_answer_and_their_sessions_end() {
         netns::sysctl("net.ipv6.neigh.eth0.unres_qlen_bytes", "100000000");
         let scene = Scene::new(0);
         let server = UdpServer::start("g0", scene.fleet.block.backend(0), &[OTHER]);
-        let proxy = on_all_addresses(&scene, (scene.fleet.block.backend(0), OTHER).into());
+        let settings = scene.settings().set("udp_timeout", 5);
+        let proxy = on_all_addresses(settings, (scene.fleet.block.backend(0), OTHER).into());
         let gone =
             [("192.0.2.9", "192.0.2.1"), ("2001:db8::9", "2001:db8::1")].map(|(from, to)| {
                 far.ip(format!("address add {from} dev eth0 nodad"));
@@ -150,6 +154,36 @@ fn unplugged_clients_cost_others_no_answer_and_their_sessions_end() {
             proxy.log.sessions().len() == 2
         });
         assert!(gone.iter().all(|it| ended(&proxy, it).end == "client_lost"));
+    });
+}
+
+#[test]
+#[ignore = "takes long, needs root"]
+fn a_session_outlives_host_unreachable_but_not_port_unreachable() {
+    with_link(|far| {
+        // ARP gives up after 0.3 s, and the kernel then reports "host unreachable".
+        netns::sysctl("net.ipv4.neigh.eth0.retrans_time_ms", "100");
+        let scene = Scene::new(0);
+        let server = UdpServer::start("g0", scene.fleet.block.backend(0), &[OTHER]);
+        let proxy = on_all_addresses(
+            scene.settings(),
+            (scene.fleet.block.backend(0), OTHER).into(),
+        );
+        let client = far_client(far, "192.0.2.2", "192.0.2.1");
+        client.ask();
+        let stream_has_ended = || {
+            server.send_to(b"stream", server.senders()[0]);
+            !proxy.log.sessions().is_empty()
+        };
+        far.ip("address delete 192.0.2.2/24 dev eth0");
+        netns::ip("neighbour flush dev eth0").unwrap();
+        assert!(!holds_within(Duration::from_secs(4), stream_has_ended));
+        far.ip("address add 192.0.2.2/24 dev eth0");
+        assert!(!holds_within(Duration::from_millis(500), stream_has_ended));
+        assert_eq!(client.receive(), b"stream");
+        drop(client);
+        eventually("the session ends", stream_has_ended);
+        assert_eq!(proxy.log.sessions()[0].end, "client_lost");
     });
 }
 
@@ -188,7 +222,7 @@ fn dscp_and_ecn_pass_in_both_directions_and_between_ip_families() {
             let server = UdpSocket::bind(target).unwrap();
             server.set_read_timeout(Some(PATIENCE)).unwrap();
             mark(&server, 0);
-            let _proxy = on_all_addresses(&Scene::new(0), server.local_addr().unwrap());
+            let _proxy = on_all_addresses(Scene::new(0).settings(), server.local_addr().unwrap());
             for (from, to) in [("192.0.2.2", "192.0.2.1"), ("2001:db8::2", "2001:db8::1")] {
                 let client = far_client(far, from, to);
                 let classes = [0xb8, 0xb8, 0xba, 0, 0x03, 0x88];

@@ -91,6 +91,10 @@ impl CheckedTarget {
         }
     }
 
+    pub(super) fn has_passed_last_run(&self) -> bool {
+        self.last_runs.passing_since.is_some()
+    }
+
     /// Returns why this host could not start the last run, or `None` if it could.
     pub fn not_started(&self) -> Option<&NotRun> {
         self.last_runs.not_started.as_ref()
@@ -122,7 +126,7 @@ impl Check {
         let targets = || self.targets.iter();
         self.verdict == CheckState::Passing
             && targets().all(|it| it.first == FirstCheck::Passed && it.failed.is_none())
-            && targets().any(|it| it.last_runs.passing_since.is_some())
+            && targets().any(CheckedTarget::has_passed_last_run)
     }
 }
 

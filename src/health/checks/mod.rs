@@ -14,6 +14,7 @@
 mod falls; // finds failed checks with `rise = "manual"`, and servers that are dead
 mod first_results; // tracks whether a server has passed its first check
 mod handover; // passes the checks' state to the new process at an upgrade
+mod one_pass; // brings a group back after one pass, while its service has no working group
 mod reload; // builds the checks of a new configuration, keeping existing states
 mod shared; // the locks through which threads share the checks
 #[cfg(test)]
@@ -43,12 +44,9 @@ use falls::{LastRuns, Watch};
 pub use handover::HandedChecks;
 pub(crate) use shared::{SharedChecks, Writer};
 
-/// After an outage of a whole service, one pass brings the other groups back for three intervals of
-/// their checks, but at least for this time.
-const MIN_RETURN_GRACE: Duration = Duration::from_secs(5);
-
 /// A callback that runs after a target or check has changed its state and the group's status has
-/// been updated. Its arguments are the group, the reason for the change, and the log level.
+/// been updated. It also runs, at the debug level, when a group's latest runs begin or cease to fail.
+/// Its arguments are the group, the reason for the change, and the log level.
 pub type OnChange = Arc<dyn Fn(GroupId, &str, Level) + Send + Sync>;
 
 /// Identifies one target of one check. The target gets a new key if the check or the target's
@@ -156,6 +154,8 @@ pub(crate) struct CheckedTarget {
     changed_at: Millis,
     /// Details of the current series of failed runs, or `None` if the last run did not fail.
     failed: Option<FailedChecks>,
+    /// Whether the last run that failed got a wrong answer. Later passes do not reset this.
+    got_wrong_answer: bool,
     last_runs: LastRuns,
     /// The message that explains the target's last change of state. It is empty if the target has
     /// never been failing.
@@ -207,7 +207,6 @@ impl Checks {
         // Look for a fall before the result too, because a pass erases the evidence of the failure.
         self.watch_falls(position.group);
         let change = self.count_result(position, outcome, took, now);
-        self.is_unsaved |= change.is_some();
         self.watch_falls(position.group);
         change
     }
@@ -237,32 +236,37 @@ impl Checks {
         }
         let passed = *outcome == Outcome::Passed;
         target.share_result(passed, &check.definition, &group.status, now);
-        let counted = target.streak.note(passed, &check.definition);
-        if counted.is_none() {
-            if !passed || !target.may_rise_at_once(&check.definition, &group.status, now) {
-                return None;
+        let definition = &check.definition;
+        let result = match (target.streak.note(passed, definition), outcome) {
+            (Some(_), Outcome::Failed(why)) => {
+                format!("has failed {}: {why}", times_in_a_row(definition.fall))
             }
-            target.streak = Streak::new(CheckState::Passing);
-        }
-        target.changed_at = now;
-        let state = target.streak.state;
-        let title = target.title(&check.definition);
-        target.reason = match outcome {
-            Outcome::Failed(why) => {
-                let times = times_in_a_row(check.definition.fall);
-                format!("{title} has failed {times}: {why}")
-            }
-            _ if counted.is_none() => {
-                format!("{title} has passed, and no group of the service was Up")
-            }
-            _ => format!(
-                "{title} has passed {}",
-                times_in_a_row(check.definition.successes_needed())
+            (Some(_), _) => format!(
+                "has passed {}",
+                times_in_a_row(definition.successes_needed())
             ),
+            (None, _) => return self.rise_if_awaited(position, now),
         };
+        self.publish_state(position, &result, now)
+    }
+
+    /// Passes a target's new state on to its check and its group. `result` explains the change, and
+    /// follows the check's title in messages.
+    fn publish_state(
+        &mut self,
+        position: Position,
+        result: &str,
+        now: Millis,
+    ) -> Option<StateChange> {
+        let group = self.groups.get_mut(&position.group)?;
+        let check = &mut group.checks[position.check];
+        let target = &mut check.targets[position.target];
+        target.changed_at = now;
+        target.reason = format!("{} {result}", target.title(&check.definition));
+        self.is_unsaved = true;
         let change = StateChange {
             group: position.group,
-            state,
+            state: target.streak.state,
             reason: target.reason.clone(),
         };
         if self.source.is_own() {
@@ -420,6 +424,16 @@ impl CheckedGroup {
         let checks = self.checks.iter();
         let deciding = checks.filter(|check| check.definition.fall_action != FallAction::Up);
         let targets = deciding.clone().flat_map(|check| &check.targets);
+        let wrong = deciding.clone().filter(|it| it.fails_by_wrong_answers());
+        let wrong = wrong.map(|check| {
+            if check.definition.rises_manually() {
+                Status::Disabled
+            } else {
+                check.status_if_failing()
+            }
+        });
+        self.status
+            .set_status_by_wrong_answers(wrong.max().unwrap_or(Status::Up));
         // After a restart, treat a primary with `rise = "manual"` as passed until it has failed
         // `fall` times. Otherwise one failed or slow run would send writes to a backup, without a
         // hold.
@@ -446,6 +460,13 @@ impl Check {
             Some(_) => CheckState::Failing,
             None => CheckState::Passing,
         }
+    }
+
+    /// Returns whether the check is failing on this node, and each failing target has answered it wrongly.
+    pub fn fails_by_wrong_answers(&self) -> bool {
+        let is_reached =
+            |it: &CheckedTarget| it.streak.state == CheckState::Passing || it.got_wrong_answer;
+        self.state() == CheckState::Failing && self.targets.iter().all(is_reached)
     }
 
     fn status_if_failing(&self) -> Status {
@@ -476,17 +497,6 @@ impl Check {
 }
 
 impl CheckedTarget {
-    /// Returns whether one pass ends the target's failure, because no group of its service is Up. That
-    /// also holds shortly afterwards: otherwise the first server back would get all clients.
-    fn may_rise_at_once(&self, check: &HealthCheck, group: &SharedStatus, now: Millis) -> bool {
-        let grace = (check.interval * 3).max(MIN_RETURN_GRACE);
-        self.streak.state == CheckState::Failing
-            && check.fall_action != FallAction::Up
-            && group
-                .awaited_at(now)
-                .is_some_and(|at| self.changed_at <= at && now < at + grace)
-    }
-
     /// Passes a result on to the proxy, which weighs it against the failures that clients meet. A UDP
     /// check that expects no answer proves nothing.
     fn share_result(&self, passed: bool, check: &HealthCheck, group: &SharedStatus, now: Millis) {
@@ -503,11 +513,9 @@ impl CheckedTarget {
             if passed && needs_answer {
                 target.misses.clear();
             }
-            target.note_check(
-                passed,
-                is_udp.then(|| check.interval * 2 + check.timeout),
-                now,
-            );
+            if is_udp {
+                target.note_udp_check(passed, check.interval * 2 + check.timeout, now);
+            }
         }
     }
 
@@ -521,7 +529,15 @@ impl CheckedTarget {
     /// passed, whether its host is unreachable, and its last failure. Returns whether any of them
     /// has changed.
     fn observe(&mut self, outcome: &Outcome, started: Millis) -> bool {
-        let before = (self.first, self.unreachable_since, self.failed);
+        let facts = |it: &Self| {
+            (
+                it.first,
+                it.unreachable_since,
+                it.failed,
+                it.got_wrong_answer,
+            )
+        };
+        let before = facts(self);
         self.first = first_results::after(self.first, outcome);
         self.unreachable_since = match outcome {
             Outcome::Failed(why) if why.is_unreachable() => before.1.or(Some(started)),
@@ -530,7 +546,8 @@ impl CheckedTarget {
         };
         match outcome {
             Outcome::Passed => (self.passed_at, self.failed) = (started, None),
-            Outcome::Failed(_) => {
+            Outcome::Failed(why) => {
+                self.got_wrong_answer = why.is_wrong_answer();
                 self.failed = Some(FailedChecks {
                     passed_at: self.passed_at,
                     since: self.failed.map_or(started, |failed| failed.since),
@@ -539,7 +556,7 @@ impl CheckedTarget {
             }
             Outcome::NotRun(_) => {}
         }
-        before != (self.first, self.unreachable_since, self.failed)
+        before != facts(self)
     }
 
     /// Returns the name of the check and this target for log lines.

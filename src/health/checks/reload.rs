@@ -137,6 +137,7 @@ impl Checks {
             passed_at: known.map_or_else(Default::default, |known| known.passed_at),
             changed_at: known.map_or_else(Default::default, |known| known.changed_at),
             failed: known.and_then(|known| known.failed),
+            got_wrong_answer: known.is_some_and(|known| known.got_wrong_answer),
             last_runs: known
                 .map(|known| known.last_runs.clone())
                 .unwrap_or_default(),

@@ -154,6 +154,8 @@ pub enum Failure {
         step: String,
         /// What went wrong in the step, including any unexpected bytes that were received.
         problem: String,
+        /// Whether unexpected bytes have arrived since the last `send`.
+        is_answered: bool,
     },
 }
 
@@ -164,6 +166,17 @@ impl Failure {
             self,
             Failure::NoConnection(_) | Failure::Connect(Errno::HOSTUNREACH | Errno::NETUNREACH)
         )
+    }
+
+    /// Returns whether the server has sent something that the check does not accept. A program's
+    /// failure never counts, because its cause is unknown.
+    pub(super) fn is_wrong_answer(&self) -> bool {
+        use Failure::{Answer, LargeHeaders, NotHttp, Status, Step, Tls};
+        match self {
+            Status { .. } | Answer(_) | LargeHeaders | NotHttp(_) | Tls(_) => true,
+            Step { is_answered, .. } => *is_answered,
+            _ => false,
+        }
     }
 
     /// Returns whether an ICMP error caused the failure. The result is meaningful only for a UDP

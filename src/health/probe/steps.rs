@@ -19,6 +19,8 @@ pub(super) struct Exchange<'a> {
     timeout: Duration,
     /// The bytes received after the last match. Over UDP, they all come from the latest datagram.
     unmatched: Vec<u8>,
+    /// Whether bytes have arrived since the last `send`.
+    has_received: bool,
     /// The buffer for receiving, which is large enough for any datagram.
     buffer: Vec<u8>,
 }
@@ -35,6 +37,7 @@ impl<'a> Exchange<'a> {
             deadline,
             timeout,
             unmatched: Vec::new(),
+            has_received: false,
             buffer: vec![0; MAX_ANSWER_BYTES],
         }
     }
@@ -126,6 +129,7 @@ impl<'a> Exchange<'a> {
     }
 
     fn send(&mut self, bytes: &[u8]) -> Result<(), Outcome> {
+        self.has_received = false;
         if self.is_udp() {
             self.unmatched.clear();
         }
@@ -172,6 +176,7 @@ impl<'a> Exchange<'a> {
                 return Err(Outcome::Failed(Failure::Closed));
             }
             self.unmatched.extend_from_slice(&self.buffer[..count]);
+            self.has_received = true;
             searched += count;
         }
     }
@@ -196,6 +201,7 @@ impl<'a> Exchange<'a> {
             number,
             step: step.to_string(),
             problem,
+            is_answered: self.has_received && !self.unmatched.is_empty(),
         })
     }
 

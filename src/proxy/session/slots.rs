@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::{Session, State, Step, Transport};
-use crate::groups::{Doubt, Group, GroupCounters, SlotResult, StickId, Waiter};
+use crate::groups::{Group, GroupCounters, SlotResult, StickId, Waiter};
 use crate::proxy::End;
 use crate::proxy::worker::Context;
 use crate::stick_table::key_hash;
@@ -193,7 +193,7 @@ impl<T: Transport> Session<T> {
         let doubt = |group: &Group| group.doubt(self.listened(), || key_hash(self.key()), cx.now);
         if !others
             .iter()
-            .any(|it| it.counters.slots.has_room() && doubt(it) <= Some(Doubt::OtherPort))
+            .any(|it| it.counters.slots.has_room() && doubt(it).is_none())
         {
             return Ok(false);
         }

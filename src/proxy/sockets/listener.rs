@@ -305,9 +305,22 @@ fn bind_one(address: SocketAddr, options: BindOptions, is_first: bool) -> io::Re
     Ok(socket.into())
 }
 
+/// The number of unanswered keep-alive probes that end a connection. With the default `tcp_keepalive`,
+/// they span two minutes, which outlasts the restart of a switch.
+pub(crate) const KEEPALIVE_PROBES: u32 = 9;
+
+fn keepalive_interval(after: Duration) -> Duration {
+    (after / 4).max(Duration::from_secs(1))
+}
+
+/// Returns how long a peer may be silent before its connection ends, if `tcp_keepalive` is `after`.
+pub(crate) fn longest_silence(after: Duration) -> Duration {
+    after + keepalive_interval(after) * KEEPALIVE_PROBES
+}
+
 /// Enables TCP keep-alive on a socket. The first probe is sent after `after` of silence, and
 /// further probes every `after / 4`, but at least a second apart. The connection is dropped after
-/// three unanswered probes. Accepted sockets inherit these settings from their listener.
+/// [`KEEPALIVE_PROBES`] unanswered probes. Accepted sockets inherit these settings from their listener.
 ///
 /// TCP_USER_TIMEOUT is not set, because it would override the number of probes, and the kernel
 /// would reset a peer that responds but accepts no data. Instead,
@@ -315,8 +328,8 @@ fn bind_one(address: SocketAddr, options: BindOptions, is_first: bool) -> io::Re
 pub fn set_keepalive(socket: &OwnedFd, after: Duration) -> io::Result<()> {
     sockopt::set_socket_keepalive(socket, true)?;
     sockopt::set_tcp_keepidle(socket, after)?;
-    sockopt::set_tcp_keepintvl(socket, (after / 4).max(Duration::from_secs(1)))?;
-    sockopt::set_tcp_keepcnt(socket, 3)?;
+    sockopt::set_tcp_keepintvl(socket, keepalive_interval(after))?;
+    sockopt::set_tcp_keepcnt(socket, KEEPALIVE_PROBES)?;
     Ok(())
 }
 

@@ -20,8 +20,8 @@ const READS_PER_SAMPLE: u64 = 8;
 /// The highest level, at which the kernel alone sizes the buffers.
 const FREE_LEVEL: u16 = 4;
 /// The buffer is kept small only for a sender with at most this round trip, in µs. A distant sender needs
-/// a large window, and fills it only gradually.
-const NEAR_US: u32 = 5_000;
+/// a large window, and so does a sender on an access line, whose round trip grows under load.
+const NEAR_US: u32 = 500;
 /// The bit of SO_BUF_LOCK that stops the growth of the receive buffer (since Linux 5.14).
 const RECEIVE_LOCK: libc::c_int = 2;
 /// The size of the reads doubles after a sample that has taken less than `FAST`, and halves after one

@@ -59,8 +59,7 @@ enum Nagle {
     Off,
 }
 
-/// The minimum number of consecutive unanswered segments before a peer is declared dead. Keep-alive
-/// uses the same number of probes.
+/// The minimum number of consecutive unanswered segments before a peer is declared dead.
 const MIN_UNANSWERED: u32 = 3;
 
 /// Whether the peer of a TCP connection still acknowledges data.

@@ -63,7 +63,7 @@ impl AbsentClients {
         if now >= self.next_refresh {
             let started = Instant::now();
             // If the neighbour table cannot be read, treat no host as absent. ICMP errors will end
-            // the affected sessions a little later.
+            // the affected sessions after `udp_timeout`.
             self.hosts = neighbours::unresolved().into_iter().flatten().collect();
             self.next_refresh = now + (started.elapsed() * GAP_FACTOR).clamp(MIN_GAP, ALERT / 20);
         }

@@ -301,7 +301,7 @@ fn read_errors(
         let part = service.and_then(|it| Tag::part_at(it, local.port()));
         let tag = part.map(|it| Tag::of(it, error.quoted)).unwrap_or_default();
         if let Some(id) = cx.udp_table.find((error.to, local, tag)) {
-            sessions.step_udp(cx, id, Session::client_unreachable);
+            sessions.step_udp(cx, id, |it, cx| it.client_unreachable(cx, error.error));
         }
     }
     count == BATCH

@@ -225,23 +225,42 @@ fn a_server_that_keeps_hanging_up_is_tried_less_and_less_often() {
 }
 
 #[test]
-fn a_failure_of_another_port_ends_with_time_a_check_or_the_return_of_the_server() {
-    let (file, other) = (File::new("udp_ports = 53", &["", ""]), Port::Udp(53));
-    let (group, refused) = (file.group(0), Errno::CONNREFUSED);
-    file.fail(0, other, refused, 100);
-    assert_eq!(file.candidates(&[], 159), [1]);
-    assert_eq!(file.candidates(&[], 160), [0, 1]);
-    file.fail(0, other, refused, 200);
-    group
-        .targets
-        .get(other)
-        .unwrap()
-        .state
-        .note_check(true, None, at(201));
-    assert_eq!(file.candidates(&[], 201), [0, 1]);
-    file.fail(0, other, refused, 300);
-    file.fail(0, PORT, refused, 300);
-    assert_eq!(file.candidates(&[], 301), [0, 1], "one client tries");
-    group.note_success(group.targets.get(PORT).unwrap(), at(301));
-    assert_eq!(file.candidates(&[], 301), [0, 1]);
+fn hang_ups_count_for_three_addresses_within_ten_seconds_without_an_answer() {
+    let file = File::new("", &["", ""]);
+    let group = file.group(0);
+    let counts = |(host, second)| group.note_hang_up(PORT, miss(&format!("10.8.0.{host}"), second));
+    let slow = [(1, 100), (1, 100), (2, 101), (2, 102), (3, 111), (4, 113)];
+    assert_eq!(slow.map(counts), [false; 6]);
+    group.note_answer();
+    assert_eq!(
+        [(5, 114), (6, 115), (7, 124)].map(counts),
+        [false, false, true]
+    );
+    assert_eq!(file.candidates(&[], 125), [1]);
+    group.note_answer();
+    assert_eq!(file.candidates(&[], 125), [0, 1]);
+}
+
+#[test]
+fn only_a_sticky_client_is_steered_by_its_own_hang_up() {
+    for (service, expected) in [("", &[1][..]), ("sticky = false", &[0, 1])] {
+        let file = File::new(service, &["", ""]);
+        file.group(0).note_hang_up(PORT, miss("10.9.5.1", 100));
+        file.group(0).note_answer();
+        assert_eq!(file.candidates(&[], 101), expected);
+    }
+}
+
+#[test]
+fn wrong_answers_on_this_node_start_a_backup_only_if_their_check_drains() {
+    for (other, status, expected) in [
+        ("", Status::Disabled, 1),
+        ("drain = true", Status::Draining, 0),
+        ("backup = true", Status::Draining, 1),
+        ("backup = true", Status::Disabled, 0),
+    ] {
+        let file = File::new("", &[CHECKED, other]);
+        file.group(0).health.set_status_by_wrong_answers(status);
+        assert_eq!(file.candidates(&[], 100), [expected], "{other}, {status}");
+    }
 }

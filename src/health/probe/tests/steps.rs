@@ -177,3 +177,13 @@ fn a_closed_udp_port_refuses_and_the_next_address_is_tried() {
         Outcome::Passed
     );
 }
+
+#[test]
+fn only_unexpected_bytes_after_the_last_send_are_a_wrong_answer() {
+    let check = tcp("{ expect = '220' }, { send = 'QUIT' }, { expect = '221' }");
+    let is_wrong = |pieces| failed(&check, saying(pieces).0).is_wrong_answer();
+    assert!(is_wrong(&[b"421 too many connections"]));
+    assert!(!is_wrong(&[b"220 hello"]));
+    assert!(!is_wrong(&[]));
+    assert!(!Failure::Command("421".to_owned()).is_wrong_answer());
+}

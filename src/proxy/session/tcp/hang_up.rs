@@ -31,6 +31,8 @@ pub(super) enum Reception {
     /// The server has hung up, unless it has closed only its sending side. `sent` has the low bits
     /// of the number of bytes that it had been sent by then.
     HungUp { sent: u16 },
+    /// The server has kept the connection open, but has sent no byte yet.
+    Unanswered,
     /// The connection has nothing more to report about its server.
     #[default]
     Settled,
@@ -46,7 +48,10 @@ impl Session<Tcp> {
         let State::Own(Stage::Relaying(relay)) = self.state else {
             return;
         };
-        if relay.reception == Reception::Settled {
+        let is_answered = self.transport.to_client.bytes > 0;
+        if relay.reception == Reception::Settled
+            || (relay.reception == Reception::Unanswered && !is_answered)
+        {
             return;
         }
         let (Some(upstream), Some(server)) = (self.upstream(&self.view), &self.target) else {
@@ -79,8 +84,9 @@ impl Session<Tcp> {
             misses.only_receives.store(true, Ordering::Relaxed);
             misses.clear();
             Reception::Settled
-        } else if self.transport.to_client.bytes > 0 {
-            misses.note_answer(self.client_ip().ip());
+        } else if is_answered {
+            misses.note_first_byte();
+            upstream.group.note_answer();
             Reception::Settled
         } else if has_closed_first && cx.now < late {
             if upstream.group.note_hang_up(self.listened(), self.miss(cx))
@@ -99,7 +105,7 @@ impl Session<Tcp> {
             Reception::HungUp { sent: sent as u16 }
         } else if cx.now >= late {
             misses.clear();
-            Reception::Settled
+            Reception::Unanswered
         } else if sent > 0 && matches!(end, Some(End::ClientFinished | End::TargetFinished)) {
             misses.note_short_upload(cx.now);
             Reception::Settled

@@ -30,7 +30,7 @@ use crate::proxy::lasting::Record;
 use crate::proxy::sockets::connector::{self, Source, Started};
 use crate::proxy::sockets::direction::Direction;
 use crate::proxy::sockets::direction::Flow;
-use crate::proxy::sockets::listener::set_keepalive;
+use crate::proxy::sockets::listener::{KEEPALIVE_PROBES, set_keepalive};
 use crate::proxy::sockets::stream::{Stream, Watch};
 use crate::proxy::sockets::tcp_ports::Load;
 use crate::proxy::upstream::Upstream;
@@ -365,7 +365,7 @@ impl Transport for Tcp {
     }
 
     /// Switches frequent TCP keep-alive probes to the server on or off. The server's application
-    /// does not see these probes. The kernel drops the connection no earlier than it would with
+    /// does not see these probes. They go on for as long as the normal probes do, which is twice
     /// `tcp_keepalive`.
     fn set_probing(session: &mut Session<Tcp>, is_on: bool) {
         let Some(Stream {
@@ -378,7 +378,7 @@ impl Transport for Tcp {
         };
         let keepalive = session.config().tcp_keepalive;
         let probe_often = || {
-            let patience_s = (keepalive.as_secs() * 2).max(3);
+            let patience_s = (keepalive.as_secs() * 2).max(KEEPALIVE_PROBES.into());
             let interval_s = patience_s.div_ceil(MAX_PROBES);
             sockopt::set_socket_keepalive(socket, true)?;
             sockopt::set_tcp_keepcnt(socket, patience_s.div_ceil(interval_s) as u32)?;

@@ -155,7 +155,7 @@ impl Session<Tcp> {
                 let _ = listener::set_keepalive(&target.socket, config.tcp_keepalive);
             }
         }
-        let patience = config.tcp_keepalive * 2;
+        let patience = listener::longest_silence(config.tcp_keepalive);
         if let Some((deadline, end)) = timeout
             && deadline <= now
         {

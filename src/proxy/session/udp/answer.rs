@@ -119,6 +119,7 @@ impl Session<Udp> {
             return;
         };
         upstream.group.note_success(upstream.target, cx.now);
+        upstream.group.note_answer();
         upstream.target.state.udp.note_answer(cx.now);
         if self.transport.server.responses.is_some() {
             upstream

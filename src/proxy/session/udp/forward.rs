@@ -19,8 +19,8 @@ use crate::proxy::udp::Tag;
 use crate::proxy::upstream::Upstream;
 use crate::proxy::worker::Context;
 
-/// A client is considered gone if answers to it have caused ICMP errors for this long, and it has
-/// sent nothing meanwhile.
+/// A client is considered gone if answers to it have caused "port unreachable" for this long, and it
+/// has sent nothing meanwhile.
 const CLIENT_LOST_AFTER: Duration = Duration::from_secs(2);
 /// If two ICMP errors about a client are further apart than this, the second one starts a new
 /// series of errors.
@@ -300,14 +300,19 @@ impl Session<Udp> {
         self.note_answers(cx, sent.datagrams + sent.dropped)
     }
 
-    /// Handles an ICMP error for an answer sent to the client. Ends the session only if errors
-    /// persist for `CLIENT_LOST_AFTER`, because a single error may be a transient routing problem.
-    pub fn client_unreachable(&mut self, cx: &mut Context) -> Step {
+    /// Handles an ICMP error for an answer sent to the client, and ends the session if errors persist.
+    /// Only "port unreachable" shows that the client's program is gone. Other errors get the whole
+    /// `udp_timeout`, because the client's link may return.
+    pub fn client_unreachable(&mut self, cx: &mut Context, error: Errno) -> Step {
+        let patience = match error {
+            Errno::CONNREFUSED => CLIENT_LOST_AFTER,
+            _ => self.udp_timeout(),
+        };
         let errors = &mut self.transport.client_errors;
         let before = errors.filter(|&(_, last)| cx.now.since(last) <= CLIENT_ERROR_GAP);
         let first = before.map_or(cx.now, |(first, _)| first);
         *errors = Some((first, cx.now));
-        if cx.now.since(first) >= CLIENT_LOST_AFTER {
+        if cx.now.since(first) >= patience {
             return Err(End::ClientLost);
         }
         Ok(())

@@ -30,6 +30,12 @@ const LEAVE_REQUEST_INTERVAL: Duration = Duration::from_millis(400);
 
 /// Methods that carry out the decisions of `decide::flow`.
 impl Session<Udp> {
+    /// Returns the `udp_timeout` of the session's group, or else of its service.
+    pub(super) fn udp_timeout(&self) -> Duration {
+        let of_group = self.assigned_group().and_then(|group| group.udp_timeout);
+        of_group.unwrap_or(self.config().udp_timeout)
+    }
+
     /// Handles the timer of a forwarding UDP session: evaluates the session, and renews its stick
     /// if the server has not answered.
     pub(super) fn udp_timer(&mut self, cx: &mut Context) -> Step {
@@ -247,8 +253,7 @@ impl Session<Udp> {
         if let Some(checks) = failing.and_then(|failing| failing.checks) {
             exchange.note_checks(checks.passed_at);
         }
-        let of_group = self.assigned_group().and_then(|group| group.udp_timeout);
-        let udp_timeout = of_group.unwrap_or(self.config().udp_timeout);
+        let udp_timeout = self.udp_timeout();
         let is_stopping = !cx.shared.is_accepting.load(Ordering::Relaxed);
         // Shorten the timeout of a per-datagram session (`udp::spread`) whose group is drained or
         // disabled. It gets no more datagrams, so `drain --wait` need not wait long.

@@ -11,7 +11,7 @@ use tcpffee_raft::transport::{LinkState, PeerStatus};
 use super::decision::{ClusterFacts, Facts, GroupFacts, Source, Table};
 use crate::cluster::ClusterView;
 use crate::config::NoQuorum;
-use crate::groups::{Group, Groups, Target};
+use crate::groups::{Group, Groups, Status, Target};
 
 use crate::proxy::generation::Generation;
 use crate::proxy::service::Service;
@@ -117,13 +117,18 @@ fn of_cluster(
     let groups = generation.groups.iter().map(|group| {
         let has_addresses = group.targets.firsts().all(|(_, it)| it.has_endpoint());
         let unresolved = (!has_addresses).then_some(LOOKUP_LAG);
+        // A wrong answer may come from a server's limit for one address, which would follow the traffic
+        // to the next node. So the answer counts only if this node has no other server to offer.
+        let mut others = generation.groups.of_service(group.service);
+        let accepts_any_answer = group.health.status_by_wrong_answers() != Status::Up
+            && others.any(|it| it.id != group.id && it.passes_here());
         GroupFacts {
             id: group.stick_id,
             status: group.status(),
             fails_checks: group.state().fails_checks,
             is_backup: group.is_backup(),
             has_sticks: group.counters.sticks() > 0,
-            unreachable: unresolved.or_else(|| health.failing_here(group.id)),
+            unreachable: unresolved.or_else(|| health.failing_here(group.id, accepts_any_answer)),
         }
     });
     ClusterFacts {
