@@ -47,7 +47,7 @@ settings! {
         /// a server that has passed and then fails stays out of service until `tcpffee enable`.
         ///
         /// A server that comes back too early does more harm than one that comes back late.
-        /// While no group of the service is Up, one success is usually enough.
+        /// While no group of the service works, one success is usually enough.
         rise: u32 =
             other("integer or string", r#"an integer from 1 to 1000, or "manual""#), Toml("5"), "2", Live,
             by table.get("rise").and_then(|it| rise(&it)).unwrap_or(DEFAULT_RISE);

@@ -23,7 +23,7 @@ use super::key::{
 use super::peer_settings::{PeerSettings, RaftSockets};
 use super::service_settings::ServiceSettings;
 use super::table::Table;
-use super::value::{self, Setting, Show};
+use super::value::{self, Setting, Show, TimeOrNever};
 
 pub(super) const PORT: ValueType = integer(1, 65535);
 pub(super) const SOCKET: ValueType = other(
@@ -147,6 +147,13 @@ settings! {
         ///
         /// Keep it longer than an election takes.
         no_quorum_after: Duration = seconds(100, HOUR_MS), Toml("3"), "5", Live;
+        /// How long a virtual IP must stay on this node before the node resets the TCP connections
+        /// that another node had there. `"never"` switches these resets off.
+        ///
+        /// If the address returns sooner, idle connections continue. A longer time frees seats and
+        /// locks later after a power loss.
+        reset_lost_after: TimeOrNever =
+            other("number or string", r#"seconds from 0 to 300, or "never""#), Toml("15"), "60", Live;
         /// The virtual IPs that keepalived moves between nodes. `tcpffee evacuate` and
         /// `tcpffee stop` move the open connections of these IPs to another node. The list must be
         /// the same on all nodes.

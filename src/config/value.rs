@@ -160,6 +160,26 @@ impl Show for Duration {
     }
 }
 
+/// The value of `reset_lost_after`. `None` stands for `"never"`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct TimeOrNever(pub Option<Duration>);
+
+impl Value for TimeOrNever {
+    fn read(entry: &Entry<'_>) -> Option<TimeOrNever> {
+        Some(TimeOrNever(match entry.value.get_ref().as_str() {
+            Some(word) if word.eq_ignore_ascii_case("never") => None,
+            // Stay well below the ten minutes for which a silent peer's session list is kept.
+            _ => Some(entry.seconds_within(0, 300_000, &entry.takes().expected())?),
+        }))
+    }
+}
+
+impl Show for TimeOrNever {
+    fn text(&self) -> Option<String> {
+        self.0.text().or_else(|| Some("never".to_owned()))
+    }
+}
+
 /// Reads `raft_election_timeout`: the shortest and the longest election timeout.
 impl Value for (Duration, Duration) {
     fn read(entry: &Entry<'_>) -> Option<(Duration, Duration)> {

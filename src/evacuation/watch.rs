@@ -16,8 +16,9 @@ use crate::proxy::Proxy;
 /// The pause between two rounds of the thread that looks for obstacles to a move.
 const INTERVAL: Duration = Duration::from_secs(5);
 /// The minimum time for which sessions are kept after their virtual IP has left this node without
-/// an evacuation. If the address returns in that time, idle connections continue.
-const RETURNS_WITHIN: Duration = Duration::from_secs(5);
+/// an evacuation. If the address returns in that time, idle connections continue. A longer
+/// `reset_lost_after` extends the time.
+const RETURNS_WITHIN: Duration = Duration::from_secs(15);
 
 pub(super) struct Watch {
     /// Sending a message makes the monitoring thread begin a round at once. Dropping the sender
@@ -123,11 +124,13 @@ impl Evacuation {
             let _ = watch.wake.try_send(());
         }
         watch.lost_at.retain(|ip, _| !held.contains(ip));
+        let reset_after = proxy.in_force().config.reset_lost_after.0;
+        let patience = reset_after.unwrap_or(Duration::MAX).max(RETURNS_WITHIN);
         for ip in watch.elsewhere.try_recv().unwrap_or_default() {
             if watch
                 .lost_at
                 .get(&ip)
-                .is_some_and(|at| at.elapsed() >= RETURNS_WITHIN)
+                .is_some_and(|at| at.elapsed() >= patience)
             {
                 watch.lost_at.remove(&ip);
                 if let Ok(count @ 1..) = proxy.reset_at(ip) {

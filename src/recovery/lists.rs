@@ -1,5 +1,6 @@
 //! Holds the session lists of other processes, and decides when their sessions are lost: when this host
-//! gets their address, and no node that answers still has it. This module does no I/O.
+//! gets their address, and no node that answers still has it. Another node's TCP connections are lost only
+//! if the address also stays here, because that node may just be frozen. This module does no I/O.
 
 #[cfg(test)]
 mod tests;
@@ -20,7 +21,7 @@ use crate::util::clock::Millis;
 /// sends nothing, and each datagram before that reaches the server from a wrong port.
 const DEAD_AFTER: Duration = Duration::from_secs(1);
 const DEAD_FOR_UDP_AFTER: Duration = Duration::from_millis(250);
-/// How long after its arrival an address counts as new, not counting the time of an evacuation.
+/// How long after its arrival an address counts as new, not counting `reset_lost_after` and evacuations.
 const NEW_FOR: Duration = Duration::from_secs(10);
 /// How long a list is kept after its last update.
 const KEPT_FOR: Duration = Duration::from_secs(600);
@@ -33,6 +34,8 @@ const PAGE_OVERHEAD: usize = 64;
 
 #[derive(Default)]
 pub(super) struct Lists {
+    /// The setting `reset_lost_after`. With `None`, the TCP connections of other nodes are never lost.
+    pub reset_after: Option<Duration>,
     own: OwnAddresses,
     /// Whether `own` has been read. The addresses of the first reading have not newly arrived.
     knows_own: bool,
@@ -58,6 +61,8 @@ struct List {
     owner: Owner,
     /// The addresses for which the list may be used.
     addresses: BTreeSet<IpAddr>,
+    /// When the peer last got a new address.
+    gained_at: Millis,
     pages: Pages,
     bytes: usize,
     updated: Millis,
@@ -129,8 +134,9 @@ impl Lists {
         self.peers.is_empty() && self.orphans.is_empty()
     }
 
-    pub fn has_arrivals(&self) -> bool {
-        !self.arrivals.is_empty()
+    /// Returns whether UDP sessions may have to be continued at any moment.
+    pub fn awaits_udp(&self) -> bool {
+        self.arrivals.values().any(|it| !it.is_udp_done)
     }
 
     /// Returns whether this host has `address`, and no peer has reported it since its sessions were lost.
@@ -184,13 +190,19 @@ impl Lists {
             return false;
         }
         let mut list = self.peers.remove(&node).unwrap_or_default();
-        // An address that this peer has makes the lists of its former owners obsolete.
+        let has_gained = !update.addresses.is_subset(&list.addresses);
+        let gained_at = if has_gained { now } else { list.gained_at };
+        // An address that this peer has makes the lists of its former owners obsolete, once the peer
+        // has had the time to reset their connections.
+        let has_reset = gained_at + self.reset_after.unwrap_or_default() <= now;
         let dead = self
             .peers
             .values_mut()
             .filter(|it| it.updated + DEAD_AFTER <= now);
         for other in dead.chain(&mut self.orphans) {
-            other.addresses.retain(|it| !update.addresses.contains(it));
+            if has_reset || other.owner == Owner::Peer(node) {
+                other.addresses.retain(|it| !update.addresses.contains(it));
+            }
         }
         // Keep a copy for the addresses that have left the peer. The peer may soon close those sessions,
         // but can no longer tell their clients.
@@ -213,7 +225,7 @@ impl Lists {
             };
         }
         list.addresses.clone_from(&update.addresses);
-        (list.updated, list.is_moving) = (now, update.is_moving);
+        (list.updated, list.gained_at, list.is_moving) = (now, gained_at, update.is_moving);
         pages
             .into_iter()
             .for_each(|(number, page)| list.replace_page(number, page));
@@ -258,12 +270,19 @@ impl Lists {
             if is_free(DEAD_FOR_UDP_AFTER) && !std::mem::replace(&mut arrival.is_udp_done, true) {
                 losses.extend(self.losses(address, Protocol::Udp, arrival.at, now));
             }
-            if is_free(DEAD_AFTER) {
-                losses.extend(self.losses(address, Protocol::Tcp, arrival.at, now));
+            let of_tcp = self.losses(address, Protocol::Tcp, arrival.at, now);
+            if is_free(DEAD_AFTER) && self.reset_after.is_some_and(|it| arrival.at + it <= now) {
+                losses.extend(of_tcp);
                 self.forget(&[address]);
-            } else {
-                self.arrivals.insert(address, arrival);
+                continue;
             }
+            // The previous process cannot come back, so its connections need no wait.
+            let is_dead = |owner| owner == Owner::PreviousProcess && last_heard.is_none();
+            losses.extend(of_tcp.filter(|it| is_dead(it.owner)));
+            for list in self.orphans.iter_mut().filter(|it| is_dead(it.owner)) {
+                list.addresses.remove(&address);
+            }
+            self.arrivals.insert(address, arrival);
         }
         losses
     }
@@ -294,7 +313,8 @@ impl Lists {
     }
 
     fn drop_outdated(&mut self, now: Millis) {
-        self.arrivals.retain(|_, it| now < it.until);
+        let wait = self.reset_after.unwrap_or_default();
+        self.arrivals.retain(|_, it| now < it.until + wait);
         self.peers.retain(|_, it| now < it.updated + KEPT_FOR);
         self.orphans.retain_mut(|it| {
             it.addresses

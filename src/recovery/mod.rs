@@ -186,7 +186,7 @@ impl Recovery {
         let (mut senders, mut is_outdated) = (peers::Senders::default(), false);
         while self.runs() && self.has_work() {
             senders.start_missing(&self);
-            let is_busy = self.lists.locked().has_arrivals() | !self.resets.locked().is_empty();
+            let is_busy = self.lists.locked().awaits_udp() | !self.resets.locked().is_empty();
             if changes.wait(if is_busy { BUSY_POLL } else { IDLE_POLL }) || is_outdated {
                 is_outdated = !self.read_addresses();
             }
@@ -204,6 +204,7 @@ impl Recovery {
     }
 
     fn step(&self) {
+        self.lists.locked().reset_after = self.proxy.in_force().config.reset_lost_after.0;
         let losses = self
             .lists
             .locked()
@@ -234,7 +235,6 @@ impl Recovery {
             return self.resets.locked().add(
                 (loss, &owner),
                 records,
-                &own,
                 probe.flatten(),
                 self.clock.now(),
             );

@@ -11,7 +11,6 @@ use std::time::Duration;
 use rustix::io::Errno;
 use rustix::net::{SocketFlags, SocketType, sockopt};
 
-use super::addresses::OwnAddresses;
 use super::lists::{Loss, Owner};
 use super::probe::Probe;
 use crate::config::canonical;
@@ -26,6 +25,9 @@ use crate::util::clock::Millis;
 const PAUSES_MS: &[u64] = &[600, 700, 1_700, 4_000];
 /// The pauses after a start, when a switch may block the host's port for half a minute.
 const PAUSES_AFTER_START_MS: &[u64] = &[600, 700, 1_700, 4_000, 8_000, 20_000];
+/// Clients with a lower port get no reset. They reconnect from the same port, as NFS does, and a stateful
+/// firewall on this host would drop that connect as invalid after the SYN.
+const LOWEST_CLIENT_PORT: u16 = 1024;
 /// At most `BATCH` connections are handled in each `BATCH_TIME`.
 const BATCH: usize = 200;
 const BATCH_TIME: Duration = Duration::from_millis(10);
@@ -65,14 +67,7 @@ struct Connection {
 enum Kind {
     Server,
     TransparentServer,
-    LocalClient,
     Client,
-}
-
-impl Kind {
-    fn is_client(self) -> bool {
-        matches!(self, Kind::LocalClient | Kind::Client)
-    }
 }
 
 impl Resets {
@@ -86,23 +81,18 @@ impl Resets {
         &mut self,
         (loss, owner): (&Loss, &str),
         records: impl Iterator<Item = Record>,
-        own: &OwnAddresses,
         probe: Option<Probe>,
         now: Millis,
     ) {
         let mut connections = Vec::new();
         for record in records {
-            let client = if own.has(record.client.peer.ip()) {
-                Kind::LocalClient
-            } else {
-                Kind::Client
-            };
+            let client = Some(record.client).filter(|it| it.peer.port() >= LOWEST_CLIENT_PORT);
             let server = if record.is_transparent {
                 Kind::TransparentServer
             } else {
                 Kind::Server
             };
-            let sides = [(Some(record.client), client), (record.server, server)];
+            let sides = [(client, Kind::Client), (record.server, server)];
             for ((ends, kind), address) in sides.into_iter().zip(record.own_addresses()) {
                 let ends = ends.filter(|_| address == loss.address);
                 connections.extend(ends.map(|ends| Connection {
@@ -113,7 +103,7 @@ impl Resets {
             }
         }
         connections.sort_by_key(|it| it.kind);
-        let servers = connections.partition_point(|it| !it.kind.is_client());
+        let servers = connections.partition_point(|it| it.kind != Kind::Client);
         let (address, clients) = (loss.address, connections.len() - servers);
         let text = format!(
             "the TCP connections that {owner} has lost at {address}: {clients} with clients, {servers} with servers"
@@ -174,10 +164,10 @@ impl Resets {
         self.next_batch = now + BATCH_TIME;
         for connection in job.connections[job.done..].iter_mut().take(BATCH) {
             job.done += 1;
-            if connection.reset(job.round).is_ok()
+            if send_syn(connection.ends, connection.kind == Kind::TransparentServer).is_ok()
                 && !std::mem::replace(&mut connection.is_counted, true)
             {
-                let count = if connection.kind.is_client() {
+                let count = if connection.kind == Kind::Client {
                     &counts.reset_at_client
                 } else {
                     &counts.reset_at_server
@@ -193,32 +183,6 @@ impl Resets {
     }
 }
 
-impl Connection {
-    fn reset(&self, round: usize) -> Result<(), Errno> {
-        send_syn(self.ends, self.kind == Kind::TransparentServer)?;
-        if self.kind == Kind::Client && round % 2 == 1 {
-            // Ignore the result: for IPv4, this step needs CAP_NET_ADMIN or CAP_NET_RAW.
-            let _ = send_syn_ack(self.ends);
-        }
-        Ok(())
-    }
-}
-
-/// Makes this host's listener send a SYN-ACK to a client, which answers as it would to a SYN. A stateful
-/// firewall before the client drops a SYN from the server's side, but passes a SYN-ACK.
-fn send_syn_ack(ends: Ends) -> Result<(), Errno> {
-    // Give the listener two SYNs from the client's address. They do not leave this host. The second SYN
-    // cancels the handshake that the first has begun.
-    let reverse = Ends {
-        local: ends.peer,
-        peer: ends.local,
-    };
-    send_syn(reverse, true)?;
-    send_syn(reverse, true)?;
-    // Send a SYN too, so that this host's own firewall expects the client's answer.
-    send_syn(ends, false)
-}
-
 /// Starts a connect between `ends`, and abandons it at once. `is_foreign` allows a local address that this host does not have.
 fn send_syn(ends: Ends, is_foreign: bool) -> Result<(), Errno> {
     let [local, peer] = [ends.local, ends.peer].map(canonical);
@@ -232,8 +196,8 @@ fn send_syn(ends: Ends, is_foreign: bool) -> Result<(), Errno> {
     // Share the port with its listener from the start. Otherwise the kernel compares the socket with
     // all connections of that listener.
     sockopt::set_socket_reuseport(&socket, true)?;
-    if is_foreign && sys::set_transparent(&socket, local.is_ipv6(), true).is_err() {
-        sockopt::set_ipv6_freebind(&socket, true)?;
+    if is_foreign {
+        sys::set_transparent(&socket, local.is_ipv6(), true).map_err(|_| Errno::PERM)?;
     }
     match rustix::net::bind(&socket, &local) {
         // A new connection to another server may have got the same local port.

@@ -30,7 +30,8 @@ const LISTED_WITHIN: Duration = Duration::from_secs(4);
 const SERVICES: &str = "
 services.four = { ports = 7004, udp_ports = 7004, servers = ['10.77.0.100'] }
 services.six = { ports = 7006, udp_ports = 7006, servers = ['fd77::100'] }";
-const PAIR: &str = "no_quorum_after = 0.3\nraft_bind_addr = '0.0.0.0'\npeer_secret_file = 'SECRET'
+/// A pair that resets lost connections without a wait.
+const PAIR: &str = "reset_lost_after = 0\nno_quorum_after = 0.3\nraft_bind_addr = '0.0.0.0'\npeer_secret_file = 'SECRET'
 peers = [{ host = '10.77.0.1' }, { host = '10.77.0.2' }]";
 const MOVABLE: &str = "movable_addresses = ['10.77.0.200', 'fd77::200']";
 

@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use super::{MOVABLE, PAIR, Scene, VIRTUAL, add_firewall, change_addresses, expect_resets};
+use crate::support::wait::holds_within;
 use crate::support::{client, eventually};
 
 #[test]
@@ -79,7 +80,7 @@ fn a_pair_with_movable_addresses_mends_both_sides_within_two_seconds() {
 
 #[test]
 #[ignore = "takes long, needs root"]
-fn resets_pass_the_firewalls_of_clients_and_servers_also_if_the_old_node_lives() {
+fn resets_pass_the_firewall_of_a_server_and_none_is_forged_for_that_of_a_client() {
     let mut scene = Scene::new(&[PAIR, MOVABLE]);
     add_firewall(&scene.clients);
     add_firewall(&scene.servers);
@@ -89,8 +90,14 @@ fn resets_pass_the_firewalls_of_clients_and_servers_also_if_the_old_node_lives()
     scene.give_virtual_ips(2);
     scene.wait_counts(2, [20; 3]);
     scene.cut_power(1);
-    expect_resets(&sessions.clients);
     expect_resets(&sessions.servers);
+    let is_any_reset = || {
+        sessions
+            .clients
+            .iter()
+            .any(|it| it.take_error().unwrap().is_some())
+    };
+    assert!(!holds_within(Duration::from_secs(2), is_any_reset));
 }
 
 #[test]

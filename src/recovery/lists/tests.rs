@@ -35,8 +35,17 @@ impl Scene {
             lists: Lists::default(),
             now: Millis(0),
         };
+        scene.lists.reset_after = Some(Duration::ZERO);
         scene.hold(&[]);
         scene.hear(&update(1, &[VIRTUAL]), 1);
+        scene
+    }
+
+    /// The same with the default `reset_lost_after`.
+    fn patient() -> Scene {
+        let mut scene = Scene::new();
+        let file = crate::config::valid("ports = 1\nexpiration = 9\nservers = '10.0.0.9'");
+        scene.lists.reset_after = file.reset_lost_after.0;
         scene
     }
 
@@ -169,5 +178,42 @@ fn a_saved_list_waits_for_an_address_unless_a_peer_has_had_it() {
         scene.hear(&update(1, at_peer), 0);
         scene.hold(&[SOURCE, VIRTUAL]);
         assert_eq!(scene.lost_after(3_000), lost);
+    }
+}
+
+#[test]
+fn a_peers_connections_are_lost_only_when_the_address_has_stayed_for_15_s() {
+    let mut scene = Scene::patient();
+    scene.hold(&[VIRTUAL]);
+    assert_eq!(scene.lost_after(14_000), 0);
+    assert!(!scene.lists.awaits_udp());
+    scene.hold(&[]);
+    scene.hold(&[VIRTUAL]);
+    assert_eq!([14_999, 1, 1].map(|ms| scene.lost_after(ms)), [0, 1, 0]);
+}
+
+#[test]
+fn a_frozen_peer_that_wakes_up_loses_its_connections_only_with_the_address() {
+    for (kept, lost) in [(&[VIRTUAL][..], 0), (&[], 1)] {
+        let mut scene = Scene::patient();
+        scene.hold(&[VIRTUAL]);
+        assert_eq!(scene.lost_after(12_000), 0);
+        scene.hear(&update(1, &[VIRTUAL]), 1);
+        scene.hear(&update(1, kept), 1);
+        assert_eq!([0, 3_000].map(|ms| scene.lost_after(ms)), [0, lost]);
+    }
+}
+
+#[test]
+fn a_list_outlives_a_holder_that_had_no_time_for_its_resets() {
+    for (held_ms, lost) in [(5_000, 1), (16_000, 0)] {
+        let mut scene = Scene::patient();
+        for ms in [3_000, held_ms] {
+            scene.now.0 += ms;
+            scene.hear(&update(2, &[VIRTUAL]), 0);
+        }
+        scene.hear(&update(2, &[]), 0);
+        scene.hold(&[VIRTUAL]);
+        assert_eq!(scene.lost_after(15_000), lost);
     }
 }
