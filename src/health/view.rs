@@ -176,6 +176,11 @@ impl HealthView {
             .min()
     }
 
+    /// Returns whether this node has skipped a command of a newer version in the log of the votes.
+    pub(crate) fn has_skipped_commands(&self) -> bool {
+        self.votes.as_ref().is_some_and(SharedVotes::has_skipped)
+    }
+
     /// Returns the nodes that have reported that they can serve clients, each with the groups that
     /// it cannot reach. Only live nodes and this node, `own`, are included.
     pub(crate) fn offers(&self, own: NodeId) -> Offers {

@@ -136,6 +136,21 @@ fn a_version_that_cannot_read_the_state_gets_nothing() {
 }
 
 #[test]
+fn a_release_that_cannot_read_the_stored_table_is_refused_with_the_way_back() {
+    for (serving, version, way) in [
+        (Serving::start(), "0.1.0", "move its state away"),
+        (Serving::clustered(), "0.3.0", "export the sticks"),
+    ] {
+        let mut mediator = Mediator::start(&serving.proxy);
+        mediator.hold("Hello")["Hello"]["version"] = version.into();
+        mediator.pass();
+        let result = mediator.result();
+        serving.assert_failed(&result, 6, "must not be started either");
+        assert!(result.text.contains(way), "{}", result.text);
+    }
+}
+
+#[test]
 #[ignore = "takes long"]
 fn a_program_that_does_not_answer_in_ten_seconds_is_ended() {
     let serving = Serving::start();
@@ -189,4 +204,59 @@ fn a_state_folder_that_cannot_be_used_is_noticed_in_time() {
     std::fs::remove_file(&lock).unwrap();
     std::fs::create_dir(&lock).unwrap();
     serving.expect_failure(6, "stick_table.lock");
+}
+
+/// Appends a command of a future version to a stopped node's Raft log.
+fn append_newer_command(folder: &Path) {
+    use tcpffee_raft::durable::{Write, WriteId};
+    use tcpffee_raft::entry::Payload;
+    use tcpffee_raft::ids::{NodeId, StoreId};
+    use tcpffee_raft::store::{Limits, Store, files::SystemFiles};
+
+    let node = NodeId(0x0200_0000_0001);
+    let (mut store, _, stored) =
+        Store::open(SystemFiles, folder, node, Limits::default(), StoreId(1)).unwrap();
+    let mut entry = stored.entries.last().unwrap().clone();
+    let latest = stored
+        .entries
+        .into_iter()
+        .rev()
+        .find_map(|it| match it.payload {
+            Payload::Command(command) => Some(command),
+            _ => None,
+        });
+    let mut command = latest.unwrap();
+    (command.sequence, command.version) = (command.sequence + 1, 99);
+    (entry.index.0, entry.payload) = (entry.index.0 + 1, Payload::Command(command));
+    let write = Write {
+        id: WriteId(1),
+        reset: None,
+        hard_state: None,
+        entries: vec![entry],
+    };
+    store.log.append(&[write]).unwrap();
+    store.log.sync().unwrap();
+}
+
+#[test]
+fn a_node_that_has_skipped_a_newer_command_is_unhealthy() {
+    for log in ["stick_table", "healthchecks"] {
+        let Serving {
+            mut proxy,
+            open,
+            fleet,
+        } = Serving::clustered();
+        drop(open);
+        proxy.stop();
+        append_newer_command(&proxy.state().path("raft").join(log));
+        let builder = Proxy::builder(&fleet.settings).state(proxy.state());
+        let proxy = builder.env("TCPFFEE_MAC_ADDRESS", MAC).start();
+        eventually("status gives the reason", || {
+            let status = proxy.subcommand(&["status"]);
+            status.code == 1
+                && status
+                    .text
+                    .contains("has skipped commands of a newer tcpffee")
+        });
+    }
 }

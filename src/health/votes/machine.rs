@@ -34,6 +34,7 @@ struct Machine {
 impl Machine {
     fn command(&mut self, version: u16, body: &[u8]) -> ReplyStatus {
         if version != VERSION {
+            self.shared.note_skipped();
             return ReplyStatus::Malformed;
         }
         match codec::decode_command(body) {

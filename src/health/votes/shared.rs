@@ -1,7 +1,7 @@
 //! The data about health-check votes that the threads of a node share.
 
 use std::fmt;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
@@ -37,6 +37,7 @@ struct Shared {
     /// The term in which this node leads the Raft group of the health-check votes, or 0 if it is
     /// not the leader.
     leader_term: AtomicU64,
+    has_skipped: AtomicBool,
     phase: SharedPhase,
     table: Mutex<TableFacts>,
     /// Whose check results count on this node. Only the vote thread changes the value.
@@ -64,6 +65,7 @@ impl SharedVotes {
             state: ArcSwap::default(),
             applied: ArcSwapOption::empty(),
             leader_term: AtomicU64::new(0),
+            has_skipped: AtomicBool::new(false),
             phase,
             table: Mutex::default(),
             authority: Mutex::default(),
@@ -83,6 +85,15 @@ impl SharedVotes {
     /// applied.
     pub fn state(&self) -> Arc<VoteState> {
         self.0.state.load_full()
+    }
+
+    /// Returns whether this node has skipped a command of a newer version.
+    pub(in crate::health) fn has_skipped(&self) -> bool {
+        self.0.has_skipped.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn note_skipped(&self) {
+        self.0.has_skipped.store(true, Ordering::Relaxed);
     }
 
     pub(super) fn set_state(&self, state: VoteState) {

@@ -21,6 +21,7 @@ use crate::stats::response::Problem;
 use crate::stats::response::Response;
 #[cfg(test)]
 use crate::stats::spec::document::Refused;
+use crate::stick_table::replicated::ops::VERSION;
 use crate::util::clock::Millis;
 use crate::util::counted;
 use crate::util::locks::Lock;
@@ -121,6 +122,13 @@ impl Statistics {
         }
         if node.is_some_and(|node| node.is_behind_others()) {
             reasons.push("another node has not passed on what it has served alone".to_owned());
+        }
+        if node.is_some_and(|node| node.replica().newest_version() > VERSION)
+            || self.sources.health.has_skipped_commands()
+        {
+            let text = "this node has skipped commands of a newer tcpffee, so its clients may get wrong \
+                        servers: stop it, move its Raft directory away, and install the newer version";
+            reasons.push(text.to_owned());
         }
         let disagreements = self.sources.health.disagreements();
         reasons.extend(limited(disagreements, |line| line, "health checks"));

@@ -3,6 +3,7 @@
 
 use std::io::{self, Read};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use tcpffee_raft::ids::{Index, LogTime, NodeId, Term};
@@ -80,6 +81,8 @@ impl Machine {
                 None
             }
             Event::Command { version, body } => {
+                let newest = &self.state.entries.replica.newest_version;
+                newest.fetch_max(version, Ordering::Relaxed);
                 let answer = match read(version, body) {
                     Ok(batch) => {
                         self.state.use_version(version);
@@ -114,8 +117,8 @@ impl Machine {
     }
 }
 
-/// Decodes a command, or returns the reason why it must be skipped. All nodes get the same result,
-/// because no command is proposed in a version that some member does not support.
+/// Decodes a command, or returns the reason why it must be skipped. A command is newer than the
+/// program only if the program was replaced by an older one. The health page then reports that.
 fn read(version: u16, body: &[u8]) -> Result<Batch, String> {
     if version > VERSION {
         return Err(format!(

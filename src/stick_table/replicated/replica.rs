@@ -53,6 +53,7 @@ pub struct Replica {
     pub(super) idle_checks: IdleChecks,
     pub(super) questions: Questions,
     version: AtomicU16,
+    pub(super) newest_version: AtomicU16,
     /// The total size of the pages that are currently kept as copies for a snapshot.
     pub(super) snapshot_bytes: Arc<AtomicU64>,
     /// The sequence number of the most recently started snapshot.
@@ -135,6 +136,7 @@ impl Replica {
             idle_checks: IdleChecks::default(),
             questions: Questions::default(),
             version: AtomicU16::new(1),
+            newest_version: AtomicU16::new(1),
             snapshot_bytes: Arc::default(),
             snapshots: AtomicU64::new(0),
             hasher,
@@ -236,6 +238,13 @@ impl Replica {
 
     pub(super) fn set_version(&self, version: u16) {
         self.version.store(version, Ordering::Release);
+        self.newest_version.fetch_max(version, Ordering::Relaxed);
+    }
+
+    /// Returns the newest command version that this node's snapshot and log may contain. If that
+    /// exceeds the program's own version, the node has skipped a command.
+    pub(crate) fn newest_version(&self) -> u16 {
+        self.newest_version.load(Ordering::Relaxed)
     }
 
     /// Returns the index of the last log entry that this node has applied.

@@ -42,6 +42,11 @@ const START_TIMEOUT: Duration = Duration::from_secs(40);
 const LAST_ORDERS_TIMEOUT: Duration = Duration::from_secs(5);
 const LAST_ORDERS_POLL: Duration = Duration::from_millis(5);
 
+/// The earlier releases, each with the newest version of stick commands and snapshots that it reads.
+const STICK_FORMATS: [(&str, u16); 4] = [("0.1.", 2), ("0.2.", 3), ("0.3.", 4), ("0.4.", 5)];
+/// The version in `STICK_FORMATS` from which a release reads the table that a node saves by itself.
+const SAVE_FORMAT: u16 = 3;
+
 /// An upgrade in which `Commit` has been sent, so the new process owns the connections.
 pub(in crate::supervisor) struct Committed {
     channel: Arc<Channel>,
@@ -127,6 +132,35 @@ impl Supervisor {
         }
     }
 
+    /// Refuses a release that cannot read what this node has stored. Such a program would take the
+    /// connections, and then skip commands or exit.
+    fn check_reads_state(&self, version: &str) -> Result<(), Failure> {
+        let cluster = self.mode.cluster();
+        let stored = cluster.map_or(0, |it| it.node().replica().newest_version());
+        let mut too_old = STICK_FORMATS
+            .iter()
+            .filter(|it| it.1 < stored.max(SAVE_FORMAT));
+        if !too_old.any(|it| version.starts_with(it.0)) {
+            return Ok(());
+        }
+        let way = if cluster.is_some() {
+            "export the sticks, stop all nodes, empty their Raft directories, start them, import \
+             (0.3.0 or later), and repeat orders and holds, all before the nodes get traffic"
+        } else {
+            "stop this node, and move its state away, which loses the sticks"
+        };
+        Err(Failure {
+            reasons: vec![
+                format!(
+                    "tcpffee {version} cannot read what this node has stored, and must not be started either"
+                ),
+                format!("install {VERSION} again, before a crash or a reboot starts {version}"),
+                format!("to go back: {way}; see \"Going back\" in docs/UPGRADING.md"),
+            ],
+            needs_restart: false,
+        })
+    }
+
     fn try_upgrade(&self) -> Result<Committed, Failure> {
         let Some(program) = &self.program else {
             return Err(Failure::needs_restart(
@@ -162,6 +196,7 @@ impl Supervisor {
         else {
             return Err(out_of_order());
         };
+        self.check_reads_state(&version)?;
         if !formats.contains(&FORMAT) {
             return Err(Failure::needs_restart(format!(
                 "tcpffee {version} cannot read the state of {VERSION}: it reads the formats \

@@ -2,10 +2,11 @@
 //!
 //! `TESTS_RELEASED` is the path of its program; `.ci/released` builds each release and runs these tests.
 
+mod going_back; // from this version to the release
 mod services; // for releases that have services
 
 use std::net::TcpStream;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use crate::support::bulk::Pattern;
@@ -61,9 +62,9 @@ impl OpenClient {
     }
 }
 
-/// Starts the release on all nodes, and upgrades one after the other, while clients use all of them.
-fn upgrade_under_load(config: ClusterConfig, nodes: &[usize]) {
-    let released = released_program();
+/// Starts the program `from` on all nodes, and replaces it by `to` on one after the other, while clients
+/// use all of them.
+fn upgrade_under_load(config: ClusterConfig, nodes: &[usize], [from, to]: [&Path; 2]) {
     let config = config
         .set("expiration", 600)
         .set("udp_timeout", 600)
@@ -80,7 +81,7 @@ fn upgrade_under_load(config: ClusterConfig, nodes: &[usize]) {
         .servers
         .run(move || (0..GROUPS).map(start).collect());
     for &node in nodes {
-        cluster.node_mut(node).install(&released);
+        cluster.node_mut(node).install(from);
     }
     cluster.start(nodes);
 
@@ -101,13 +102,13 @@ fn upgrade_under_load(config: ClusterConfig, nodes: &[usize]) {
 
     let mut new_keys = 2_000..;
     for &node in nodes {
-        assert_eq!(running_program(&cluster, node), released);
-        cluster.node_mut(node).install(binary());
-        print!("{}", cluster.node_mut(node).upgrade());
         assert_eq!(
             running_program(&cluster, node),
-            binary().canonicalize().unwrap()
+            from.canonicalize().unwrap()
         );
+        cluster.node_mut(node).install(to);
+        print!("{}", cluster.node_mut(node).upgrade());
+        assert_eq!(running_program(&cluster, node), to.canonicalize().unwrap());
         cluster.wait_healthy(nodes);
         cluster.wait_status(nodes, DRAINED, "Draining");
         // Old and new nodes agree on the clients that either of them assigns.
@@ -133,12 +134,20 @@ fn upgrade_under_load(config: ClusterConfig, nodes: &[usize]) {
 #[test]
 #[ignore = "needs root and the released program"]
 fn a_standalone_node_is_upgraded_and_cuts_nothing() {
-    upgrade_under_load(ClusterConfig::standalone(GROUPS), &[1]);
+    upgrade_under_load(
+        ClusterConfig::standalone(GROUPS),
+        &[1],
+        [&released_program(), binary()],
+    );
 }
 
 #[test]
 #[ignore = "needs root and the released program"]
 fn a_cluster_is_upgraded_node_by_node_and_cuts_nothing() {
     let nodes = [1, 2, 3];
-    upgrade_under_load(ClusterConfig::new(&nodes, GROUPS), &nodes);
+    upgrade_under_load(
+        ClusterConfig::new(&nodes, GROUPS),
+        &nodes,
+        [&released_program(), binary()],
+    );
 }

@@ -98,7 +98,7 @@ fn each_command_has_a_result_and_the_listener_is_told_about_changes() {
 
 #[test]
 fn an_unreadable_command_does_nothing_and_has_a_result() {
-    let (mut machine, _, _) = made();
+    let (mut machine, replica, _) = made();
     let junk = Bytes::from_static(b"junk");
     let mut newer = command(2, &junk);
     newer.event = Event::Command {
@@ -113,6 +113,7 @@ fn an_unreadable_command_does_nothing_and_has_a_result() {
         assert!(answer.outcomes.is_empty());
     }
     assert_eq!(answers.len(), 2);
+    assert_eq!(replica.newest_version(), VERSION + 1);
 }
 
 #[test]

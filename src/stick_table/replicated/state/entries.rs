@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use tcpffee_raft::ids::{Index, LogTime};
 use tcpffee_raft::membership::MAX_MEMBERS;
@@ -75,6 +76,7 @@ impl Entries {
         }
         replica.idle_checks.clear();
         replica.set_version(1);
+        replica.newest_version.store(1, Ordering::Relaxed);
         Entries {
             replica,
             orders: ExpiryOrders::default(),
