@@ -23,7 +23,7 @@ services:
     stop_grace_period: 40s # longer than shutdown_grace
 
   web:
-    image: nginx:stable
+    image: docker.io/library/nginx:stable
     deploy:
       replicas: 3
 

@@ -8,6 +8,7 @@ use std::os::unix::fs::{FileExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{Access, AtFlags, CWD, accessat};
+use rustix::io::Errno;
 
 use super::problems::Severity;
 use super::table::Entry;
@@ -34,7 +35,7 @@ impl CheckCommand {
     pub(crate) fn check_startable(&self) -> Result<(), String> {
         let program = find_program(self.without_env().0)?;
         check_program(&program)?;
-        accessat(CWD, &program, Access::EXEC_OK, AtFlags::EACCESS)
+        check_access(&program, Access::EXEC_OK)
             .map_err(|error| format!("{program:?} cannot be run: {error}"))?;
         match loader_of(&program) {
             Some(loader) if !loader.exists() => Err(format!(
@@ -53,7 +54,7 @@ impl CheckCommand {
             ("sh" | "dash" | "bash" | "python" | "perl", [script, ..])
                 if script.starts_with('/') && !script.contains("${") =>
             {
-                accessat(CWD, script, Access::READ_OK, AtFlags::EACCESS)
+                check_access(Path::new(script), Access::READ_OK)
                     .map_err(|error| format!("the script {script:?} cannot be read: {error}"))
             }
             _ => Ok(()),
@@ -208,9 +209,67 @@ impl Show for CheckCommand {
     }
 }
 
+/// Checks this thread's access to a file. Passes if the test itself is unavailable: the system call
+/// filter of an old systemd, as in RHEL 8, does not know faccessat2(2).
+fn check_access(path: &Path, access: Access) -> Result<(), Errno> {
+    match accessat(CWD, path, access, AtFlags::EACCESS) {
+        Err(Errno::PERM | Errno::NOSYS) => Ok(()),
+        result => result,
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Makes faccessat2(2) fail with EPERM in this thread.
+    fn forbid_faccessat2() {
+        let rule = |code: u32, jf, k| libc::sock_filter {
+            code: code as u16,
+            jt: 0,
+            jf,
+            k,
+        };
+        let mut rules = [
+            rule(libc::BPF_LD | libc::BPF_ABS, 0, 0),
+            rule(
+                libc::BPF_JMP | libc::BPF_JEQ,
+                1,
+                libc::SYS_faccessat2 as u32,
+            ),
+            rule(
+                libc::BPF_RET,
+                0,
+                libc::SECCOMP_RET_ERRNO | libc::EPERM as u32,
+            ),
+            rule(libc::BPF_RET, 0, libc::SECCOMP_RET_ALLOW),
+        ];
+        let filter = libc::sock_fprog {
+            len: 4,
+            filter: rules.as_mut_ptr(),
+        };
+        rustix::thread::set_no_new_privs(true).unwrap();
+        let mode = libc::c_ulong::from(libc::SECCOMP_MODE_FILTER);
+        // SAFETY: `filter` points to as many rules as it states, and the kernel copies them.
+        assert_eq!(
+            unsafe { libc::prctl(libc::PR_SET_SECCOMP, mode, &raw const filter) },
+            0
+        );
+    }
+
+    #[test]
+    fn a_script_counts_as_startable_if_a_filter_forbids_the_test_of_access() {
+        let script = tempfile::NamedTempFile::new().unwrap();
+        let command = CheckCommand {
+            program: "/bin/sh".to_owned(),
+            arguments: vec![script.path().display().to_string()],
+        };
+        let filtered = std::thread::spawn(move || {
+            forbid_faccessat2();
+            command.check_startable()
+        });
+        assert_eq!(filtered.join().unwrap(), Ok(()));
+    }
 
     #[test]
     fn a_script_that_can_never_start_is_refused_with_the_cause() {

@@ -252,6 +252,10 @@ fn a_process_that_cannot_hand_over_is_restarted_with_its_sticks() {
     machine.replace(file, "expiratoin = 3600", "expiration = 3600");
     let output = upgrade(&machine);
     assert!(output.contains("Restarting tcpffee.service"), "{output}");
+    assert!(
+        output.contains("has cut its open connections, because it could not"),
+        "{output}"
+    );
     assert!(is_up_to_date(&machine, "tcpffee"));
     for (client, server) in before.into_iter().rev() {
         assert_eq!(machine.ask(client, 5281).unwrap(), server);
