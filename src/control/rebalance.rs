@@ -17,7 +17,7 @@ pub(crate) struct Rebalance {
     /// How long a client must have been without a connection, such as 30 or 5m
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = time, value_hint = ValueHint::Other)]
     pub idle: Duration,
-    /// If idle clients are not enough, move active ones too, and close their connections
+    /// Even out the connected clients too, and close the connections of those that move
     #[arg(long)]
     pub close: bool,
     /// Only the clients of this service

@@ -11,6 +11,7 @@ use crate::support::{client, eventually, scaled};
 in_both_layouts! {
     the_idlest_clients_move_until_each_group_has_its_share,
     active_clients_move_only_with_close_and_within_limits,
+    with_close_departed_clients_do_not_stand_in_for_connected_ones,
     drained_groups_are_emptied_and_failing_ones_are_left_alone,
     reservations_backups_ports_and_services_are_respected,
     a_dead_server_without_a_check_gets_no_clients,
@@ -62,8 +63,8 @@ fn active_clients_move_only_with_close_and_within_limits(mut site: Site) {
     site.expect(
         "sticks rebalance --close",
         &[
-            "0: 9 -> 4",
-            "1: 0 -> 4",
+            "0: 9 -> 5",
+            "1: 0 -> 3",
             "2: 0 -> 1",
             "4 with open connections",
         ],
@@ -75,6 +76,31 @@ fn active_clients_move_only_with_close_and_within_limits(mut site: Site) {
             assert_reset(stream);
         }
     }
+}
+
+fn with_close_departed_clients_do_not_stand_in_for_connected_ones(mut site: Site) {
+    let _servers = [0, 1, 2].map(|it| site.server(it, &[PORT], greet));
+    site.start(THREE);
+    site.import(0..18, 0, 200);
+    site.wait_sticks(18);
+    let open = Vec::from_iter((0..6).map(|it| site.connect(it, PORT)));
+    assert!(open.iter().all(|it| greeting(it) == "0"));
+    site.expect(
+        "sticks rebalance --dry-run",
+        &["0: 18 -> 6 clients; 6 -> 6 connected"],
+    );
+    site.expect(
+        "sticks rebalance --close",
+        &[
+            "0: 18 -> 6 clients; 6 -> 2 connected",
+            "2: 0 -> 6 clients; 0 -> 2 connected",
+        ],
+    );
+    let servers = site.ask_all(0..6);
+    assert_eq!(
+        ['0', '1', '2'].map(|it| servers.matches(it).count()),
+        [2; 3]
+    );
 }
 
 fn drained_groups_are_emptied_and_failing_ones_are_left_alone(mut site: Site) {

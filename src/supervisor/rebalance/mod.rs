@@ -1,5 +1,8 @@
 //! Carries out the steps of `tcpffee sticks rebalance`. Idle clients move as in `sticks import`, and
 //! connected ones as in `sticks move --close`.
+//!
+//! A client's idle time follows from its stick's time left. So after a cluster's `expiration` was raised,
+//! older sticks look idle for that much longer.
 
 mod plan; // chooses the clients that move, and their new groups
 mod receivers; // decides which groups may get clients
@@ -55,10 +58,11 @@ pub(super) struct Run {
     failures: u64,
     /// The clients that turned out to be in use when they should move.
     in_use: HashSet<Key>,
-    /// The number of each group's clients before and after the moves so far.
-    loads: HashMap<StickId, (u64, u64)>,
+    /// The clients whose connections the run has closed. A later plan still counts them as connected.
+    closed: HashSet<Key>,
+    /// The number of each group's clients before and after the moves so far: of all, and of the connected ones.
+    loads: HashMap<StickId, [(u64, u64); 2]>,
     moved: u64,
-    moved_connected: u64,
     notes: BTreeSet<String>,
 }
 
@@ -103,18 +107,24 @@ impl Run {
     }
 
     fn count(&mut self, done: &Move) {
-        let from = &mut self.loads.entry(done.from).or_default().1;
-        *from = from.saturating_sub(1);
-        self.loads.entry(done.to).or_default().1 += 1;
+        let is_connected = done.client.connections > 0;
+        for kind in 0..=usize::from(is_connected) {
+            let from = &mut self.loads.entry(done.from).or_default()[kind].1;
+            *from = from.saturating_sub(1);
+            self.loads.entry(done.to).or_default()[kind].1 += 1;
+        }
         self.moved += 1;
-        self.moved_connected += u64::from(done.client.connections > 0);
+        self.closed
+            .extend(is_connected.then(|| done.client.key.clone()));
     }
 
     /// Describes the client of a stick. Returns `None` if the stick has expired or has no service.
     fn client(&self, stick: EntryView, groups: &Groups) -> Option<Client> {
         let expiration = groups.service(stick.key.ip.service())?.expiration;
         let left = Some(stick.expires_in.unwrap_or(expiration)).filter(|it| !it.is_zero())?;
-        let is_in_use = stick.provisional || self.in_use.contains(&stick.key);
+        let is_in_use = stick.provisional
+            || self.in_use.contains(&stick.key)
+            || self.closed.contains(&stick.key);
         let connections = stick.connections.max(is_in_use.into());
         let idle = if connections > 0 {
             Duration::ZERO
@@ -156,10 +166,11 @@ impl Run {
         );
         shown.sort_by_cached_key(|it| (!it.settings.is_numbered()).then(|| it.label()));
         let mut lines = Vec::from_iter(shown.into_iter().map(|group| {
-            let (before, after) = self.loads.get(&group.stick_id).copied().unwrap_or_default();
+            let [(before, after), (were_connected, connected)] =
+                self.loads.get(&group.stick_id).copied().unwrap_or_default();
             let remark = self.remark(group, now).map(|it| format!(" ({it})"));
             format!(
-                "{}: {before} -> {after} clients{}",
+                "{}: {before} -> {after} clients{}; {were_connected} -> {connected} connected",
                 group.title(),
                 remark.unwrap_or_default()
             )
@@ -172,7 +183,7 @@ impl Run {
         };
         let counts = [
             (
-                self.moved_connected,
+                self.closed.len() as u64,
                 "with open connections, which the move closes".to_owned(),
             ),
             (*busy, why_busy),
@@ -294,7 +305,7 @@ impl Supervisor {
             in_use: HashSet::new(),
             loads: HashMap::new(),
             moved: 0,
-            moved_connected: 0,
+            closed: HashSet::new(),
             notes: named.filter_map(|it| why_skipped(it)).collect(),
         };
         self.make_plan(&mut run)?;
@@ -344,15 +355,20 @@ impl Supervisor {
             }
         }
         if run.plans == 0 {
-            run.loads.extend(
-                clients
-                    .iter()
-                    .map(|(&id, it)| (id, (it.len() as u64, it.len() as u64))),
-            );
+            for (&id, all) in &clients {
+                let connected = all.iter().filter(|it| it.connections > 0).count();
+                run.loads
+                    .insert(id, [all.len(), connected].map(|it| (it as u64, it as u64)));
+            }
         }
         run.receivers = Receivers::probe(&generation, &run.services, now);
         run.planned_for = run.circumstances(&generation);
-        run.plan = plan::plan(&generation.groups, &run.receivers, clients, now);
+        let plan = if run.options.close {
+            plan::plan_apart
+        } else {
+            plan::plan
+        };
+        run.plan = plan(&generation.groups, &run.receivers, clients, now);
         (run.plans, run.failures) = (run.plans + 1, 0);
         Ok(())
     }

@@ -73,6 +73,24 @@ struct Planner<'g> {
     plan: Plan,
 }
 
+/// Evens out the connected clients and the others, each by themselves. Otherwise the sticks of departed
+/// clients would fill a new server's share, and all connections would stay where they are.
+pub(super) fn plan_apart(
+    groups: &Groups,
+    receivers: &Receivers,
+    mut clients: HashMap<StickId, Vec<Client>>,
+    now: Millis,
+) -> Plan {
+    let connected = clients
+        .iter_mut()
+        .map(|(&id, all)| (id, all.extract_if(.., |it| it.connections > 0).collect()));
+    let mut both = plan(groups, receivers, connected.collect(), now);
+    let of_others = plan(groups, receivers, clients, now);
+    both.moves.extend(of_others.moves);
+    both.unplaced += of_others.unplaced;
+    both
+}
+
 pub(super) fn plan(
     groups: &Groups,
     receivers: &Receivers,
