@@ -4,6 +4,9 @@
 //! A node switches to another address at once if the current address fails or disappears from DNS.
 //! The node then proposes the new address in the Raft log, and the other nodes adopt it. If two
 //! proposals compete, the first in the log wins.
+//!
+//! A node keeps its own choice if its lookups lack the agreed address, or that address keeps failing.
+//! Open connections hold a client at an address only on their own node.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

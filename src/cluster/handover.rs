@@ -18,7 +18,7 @@ use super::identity::node_id;
 use super::{Cluster, ClusterView, raft_group};
 use crate::config::{KeyType, PeerSettings, ProcessSettings};
 use crate::stick_table::replicated::capability::Capability;
-use crate::stick_table::replicated::node::NodeCounts;
+use crate::stick_table::replicated::node::{NodeCounts, Phase};
 use crate::util::histogram::Buckets;
 use crate::util::wait_until;
 
@@ -132,6 +132,17 @@ impl Cluster {
             let has_verdicts = self.node.phase().is_alone() || checks.until(boot_time()).is_some();
             self.node.is_settled() && has_verdicts
         })
+    }
+
+    /// Returns whether this node or another is not done serving alone, unless no peer can be reached.
+    pub(crate) fn is_reuniting(&self) -> bool {
+        let is_united = self.node.phase() == Phase::Joined
+            && self.node.replica().roles().claiming.is_empty()
+            && self.await_leases(Duration::ZERO);
+        let peers = self.stick_table.status().peers;
+        let is_dialling =
+            peers.is_empty() || peers.iter().any(|it| it.outgoing[0].last_error.is_none());
+        !is_united && (is_dialling || self.view().is_connected_to_a_peer())
     }
 }
 

@@ -98,9 +98,8 @@ pub(super) fn read(top: &Table<'_>, env: &Environment) -> Option<ProcessSettings
         } else {
             first
         };
-        table
-            .with_keys(ServiceSettings::KEYS)
-            .missing_setting("expiration");
+        let expected = "a line such as expiration = 10, or sticky = false to balance each connection by itself";
+        table.missing("expiration", expected);
     }
     // If the top level has no `expiration`, give it the longest `expiration` of all services. It
     // needs a value because sticks of removed services expire after the top level's `expiration`.

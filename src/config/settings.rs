@@ -145,7 +145,8 @@ settings! {
         no_quorum: NoQuorum = Choice(NoQuorum::WORDS), Toml(r#""assign""#), r#""refuse""#, Live;
         /// Time without a leader until `no_quorum` applies.
         ///
-        /// Keep it longer than an election takes.
+        /// For a pair behind one virtual IP, set 0.3, see docs/PAIR.md. Otherwise keep it longer than
+        /// an election takes.
         no_quorum_after: Duration = seconds(100, HOUR_MS), Toml("3"), "5", Live;
         /// How long a virtual IP must stay on this node before the node resets the TCP connections
         /// that another node had there. `"never"` switches these resets off.

@@ -217,7 +217,7 @@ fn explain(error: io::Error) -> io::Error {
     let text = match error.raw_os_error() {
         Some(libc::EPERM) => {
             "movable_addresses needs CAP_NET_ADMIN, or no connection can move; install \
-                              the drop-in /usr/share/doc/tcpffee/examples/movable.conf, as it says"
+                              the drop-in /usr/share/doc/tcpffee/examples/movable.conf, as docs/PAIR.md says"
                 .to_owned()
         }
         _ => format!(

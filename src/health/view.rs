@@ -176,6 +176,11 @@ impl HealthView {
             .min()
     }
 
+    /// Returns whether a failing check has found that the group's server accepts no connections.
+    pub(crate) fn finds_dead(&self, group: GroupId) -> bool {
+        self.checks.read().finds_dead(group)
+    }
+
     /// Returns whether this node has skipped a command of a newer version in the log of the votes.
     pub(crate) fn has_skipped_commands(&self) -> bool {
         self.votes.as_ref().is_some_and(SharedVotes::has_skipped)

@@ -176,6 +176,17 @@ impl Lists {
         });
     }
 
+    /// Returns the peers that currently send updates, each with whether it has `address`.
+    pub fn reports_on(&self, address: IpAddr, now: Millis) -> Vec<(NodeId, bool)> {
+        let alive = self
+            .peers
+            .iter()
+            .filter(|it| now < it.1.updated + DEAD_AFTER * 2);
+        alive
+            .map(|(&node, it)| (node, it.addresses.contains(&address)))
+            .collect()
+    }
+
     /// Returns the pages of the peers that have recently sent an update.
     pub fn pages_of_peers(&self, now: Millis) -> Vec<Page> {
         let recent = self.peers.values().filter(|it| now < it.updated + NEW_FOR);

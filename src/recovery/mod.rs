@@ -22,6 +22,8 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use tcpffee_raft::ids::NodeId;
+
 use crate::cluster::ClusterView;
 use crate::config::Protocol;
 use crate::proxy::View;
@@ -132,6 +134,11 @@ impl Recovery {
     pub fn note_taken_over(&self, addresses: &[IpAddr]) {
         self.read_addresses();
         self.lists.locked().forget(addresses);
+    }
+
+    /// Returns the other proxies that currently answer, each with whether it has `address`.
+    pub fn reports_on(&self, address: IpAddr) -> Vec<(NodeId, bool)> {
+        self.lists.locked().reports_on(address, self.clock.now())
     }
 
     /// Stops saving and sending the list, because the new process of an upgrade has the sessions.

@@ -7,7 +7,7 @@
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crossbeam_channel::Sender;
 
@@ -33,6 +33,9 @@ use crate::{cluster, health, stats};
 /// While the new process of an upgrade waits to rejoin the cluster, it checks at this interval
 /// whether its groups must take new ids from the Raft log.
 const REJOIN_POLL: Duration = Duration::from_millis(10);
+
+/// How long the new process of an upgrade, which serves already, waits for all nodes to share the table again.
+const REUNION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The inputs for starting the process.
 pub(crate) struct Launch {
@@ -190,6 +193,7 @@ impl Supervisor {
                 supervisor.statistics_server.serve(Arc::clone(&statistics));
                 old.await_cluster(|| supervisor.has_rejoined());
             });
+            supervisor.await_reunion();
         }
         supervisor.control.take_over(&supervisor.pid_file);
         supervisor.report_ready(Some(old.version()));
@@ -208,6 +212,22 @@ impl Supervisor {
         }
         let cluster = self.mode.cluster();
         cluster.is_none_or(|cluster| cluster.await_leases(REJOIN_POLL))
+    }
+
+    /// Waits until all nodes share the table again, so that `status` is healthy when the upgrade's command
+    /// returns. With a short `no_quorum_after`, the nodes of a pair serve alone during an upgrade.
+    fn await_reunion(&mut self) {
+        let deadline = Instant::now() + REUNION_TIMEOUT;
+        while self
+            .mode
+            .cluster()
+            .is_some_and(cluster::Cluster::is_reuniting)
+            && Instant::now() < deadline
+        {
+            if self.has_rejoined() {
+                std::thread::sleep(REJOIN_POLL);
+            }
+        }
     }
 
     fn report_ready(&mut self, upgraded_from: Option<&str>) {

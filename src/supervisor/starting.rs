@@ -287,6 +287,7 @@ impl<'a> Starting<'a> {
         statistics
             .file
             .note_read(start.config_stamp, &start.environment);
+        statistics.take_peer_addresses_from(Arc::clone(&recovery));
         control.answer_from(Arc::clone(&statistics) as _);
         let (watched, wakeups) = watched_loops.register_channel("supervisor");
         let watchdog = match self.watchdog {

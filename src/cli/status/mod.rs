@@ -176,6 +176,7 @@ struct Overview {
     host: Option<String>,
     witness: bool,
     virtual_ips: BTreeMap<String, bool>,
+    virtual_ips_elsewhere: BTreeMap<String, Vec<String>>,
     started: String,
     uptime_seconds: f64,
     generation: u64,
@@ -310,7 +311,16 @@ impl Node {
     fn node_lines(&self) -> Vec<String> {
         let addresses = self.overview.virtual_ips.iter().map(|(ip, &is_held)| {
             let verb = if is_held { "holds" } else { "does not hold" };
-            format!("virtual IP   this node {verb} {}", escaped(ip))
+            let too = if is_held { " too" } else { "" };
+            let others = self
+                .overview
+                .virtual_ips_elsewhere
+                .get(ip)
+                .into_iter()
+                .flatten();
+            let others =
+                String::from_iter(others.map(|it| format!("; node {} holds it{too}", escaped(it))));
+            format!("virtual IP   this node {verb} {}{others}", escaped(ip))
         });
         let log = self
             .log_filter

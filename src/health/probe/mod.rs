@@ -510,6 +510,7 @@ impl Probe {
     fn header(&self, connection: &Connection) -> Vec<u8> {
         match self.send_proxy {
             None => Vec::new(),
+            // Send real addresses, because Postfix and others reject `UNKNOWN`.
             Some(ProxyHeader::V1) => proxy_protocol::v1(connection.ends()),
             Some(ProxyHeader::V2) => LOCAL_V2.to_vec(),
         }

@@ -27,6 +27,7 @@ pub mod raft; // serves /api/v1/raft
 pub(crate) mod ready; // serves /api/v1/ready
 pub(super) mod services; // serves /api/v1/services
 pub mod stick_table; // serves /api/v1/stick_table
+mod virtual_ips; // finds the nodes that hold each virtual IP
 
 use std::path::PathBuf;
 use std::sync::atomic::AtomicBool;
@@ -82,6 +83,7 @@ pub struct Statistics {
     recent_problems: Mutex<RecentProblems>,
     is_rejoining: AtomicBool,
     readiness: Mutex<Readiness>,
+    virtual_ips: Mutex<virtual_ips::VirtualIpWatch>,
     pub(crate) evacuation: Arc<Notices>,
     pub(crate) file: FileWatch,
     last_stick_expiries: Mutex<LastStickExpiries>,
@@ -99,6 +101,7 @@ impl Statistics {
             recent_problems: Mutex::default(),
             is_rejoining: AtomicBool::new(false),
             readiness: Mutex::default(),
+            virtual_ips: Mutex::default(),
             evacuation: Arc::default(),
             file: FileWatch::default(),
             last_stick_expiries: Mutex::default(),

@@ -1,7 +1,6 @@
 //! Serves `/api/v1/`, which gives an overview of the node: version, uptime and totals.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
 use std::sync::MutexGuard;
 use std::time::SystemTime;
 
@@ -12,7 +11,6 @@ use utoipa::ToSchema;
 use super::process::Process;
 use super::{Statistics, seconds};
 use crate::groups::Status;
-use crate::net::sys;
 use crate::proxy::End;
 use crate::proxy::generation::Generation;
 use crate::stats::request::Request;
@@ -84,6 +82,8 @@ pub(in crate::stats) struct NodeOverview {
     /// The virtual IPs of a cluster, each with whether this node holds it. They are the
     /// `movable_addresses`, and each `bind_addr` with `freebind`.
     virtual_ips: BTreeMap<String, bool>,
+    /// For each virtual IP, the hosts of the other nodes that hold it. A node that does not answer is left out.
+    virtual_ips_elsewhere: BTreeMap<String, Vec<String>>,
 }
 
 /// The node's connection and traffic totals. Counters begin when the node starts, and continue
@@ -258,6 +258,10 @@ impl Statistics {
 
     pub(in crate::stats) fn node_overview(&self) -> NodeOverview {
         let ended = End::ALL.into_iter().zip(self.sources.proxy.ends());
+        let holders = self.virtual_ips().into_iter();
+        let (virtual_ips, virtual_ips_elsewhere) = holders
+            .map(|(ip, it)| ((ip.to_string(), it.is_here), (ip.to_string(), it.others)))
+            .unzip();
         NodeOverview {
             overview: self.overview(),
             host: self.own_host(),
@@ -266,26 +270,9 @@ impl Statistics {
                 .filter(|(end, _)| end.is_refusal())
                 .map(|(_, count)| count)
                 .sum(),
-            virtual_ips: self.virtual_ips(),
+            virtual_ips,
+            virtual_ips_elsewhere,
         }
-    }
-
-    fn virtual_ips(&self) -> BTreeMap<String, bool> {
-        let config = &self.sources.proxy.in_force().config;
-        if self.sources.cluster.is_none() || config.is_witness {
-            return BTreeMap::new();
-        }
-        let Ok(held) = sys::interface_addresses() else {
-            return BTreeMap::new();
-        };
-        let is_of_node = |ip: IpAddr| config.peers.iter().any(|it| it.host.parse() == Ok(ip));
-        let services = config.services.iter().filter(|it| it.freebind);
-        services
-            .flat_map(|it| &it.bind_addrs)
-            .filter(|&&ip| !ip.is_unspecified() && !ip.is_loopback() && !is_of_node(ip))
-            .chain(&config.movable_addresses)
-            .map(|ip| (ip.to_string(), held.contains(ip)))
-            .collect()
     }
 
     fn totals(&self, generation: &Generation) -> Totals {

@@ -1,5 +1,8 @@
 //! Detects a *hang-up*: the server closes first, at once, and without a byte. A container's published
 //! port does that while the program behind it is gone, so connects and TCP checks still succeed.
+//!
+//! A server that closes its sending side at once and only receives looks the same until it has acknowledged
+//! later data, so a client with one short message may lose its stick.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;

@@ -216,6 +216,16 @@ impl Statistics {
         );
         let mut forecast = forecaster.forecast(&keys, &ports);
         warn_of_hanging_server(&mut forecast, &open);
+        for (ip, line) in self.watch_virtual_ips() {
+            if config
+                .bind_addrs
+                .iter()
+                .any(|it| *it == ip || it.is_unspecified())
+            {
+                forecast.add(Outcome::Doubtful, line);
+                forecast.advise(super::virtual_ips::UNHELD_ADVICE);
+            }
+        }
         if let Some(last) = failed.first() {
             let ago = last.time.elapsed().unwrap_or_default();
             let has_worked_since = open.iter().any(|it| it.age < ago && it.bytes.1 > 0);

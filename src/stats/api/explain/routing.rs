@@ -68,7 +68,11 @@ impl Forecaster<'_> {
             return self.choose(forecast, key, port, Cause::LeavesGroup);
         }
         self.take_slot(forecast, group);
-        if group.state().is_out_by_checks() && stick.connections == 0 {
+        let fails_but_accepts = group.state().is_out_by_checks()
+            && group.health.failed_checks().is_some()
+            && group.failure_at(port).is_none()
+            && !self.sources.health.finds_dead(group.id);
+        if group.state().is_out_by_checks() && stick.connections == 0 && !fails_but_accepts {
             forecast.note("if that server does not take the connection, the client moves");
             let mut next = Forecast::default();
             self.choose(&mut next, key, port, Cause::ConnectFailed);
@@ -80,7 +84,9 @@ impl Forecaster<'_> {
         }
         forecast.add(
             Outcome::Doubtful,
-            if group.state().is_out_by_checks() {
+            if fails_but_accepts {
+                "the client stays there as long as that server takes its connections"
+            } else if group.state().is_out_by_checks() {
                 "its open connections keep the client there"
             } else if group.state().is_out_on_purpose {
                 "a drained group keeps its clients, even if its server is dead"
@@ -96,6 +102,11 @@ impl Forecaster<'_> {
                 "to move the group's clients: `tcpffee disable {}`",
                 shell_word(&group.settings.handle())
             ));
+            if fails_but_accepts {
+                forecast.advise(
+                    "to let that check move them by itself, give it fall_action = \"Disabled\"",
+                );
+            }
         }
     }
 
