@@ -12,7 +12,7 @@ const GUIDE: &str = "CLUSTER.md";
 #[test]
 #[ignore = "takes long, needs root"]
 fn the_route_stays_while_all_groups_drain_and_goes_when_the_node_refuses_clients() {
-    let pair = guides::cluster(GUIDE, "# /etc/tcpffee/tcpffee.toml", &["bird", "curl"]);
+    let pair = guides::pair(&["bird", "curl"]);
     let mut cluster = guides::strict_trio(pair);
     cluster.start(&[1, 2, 3]);
     let node = cluster.node(1);

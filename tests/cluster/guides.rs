@@ -16,10 +16,25 @@ use crate::support::{Log, Settings, eventually};
 /// The cluster whose configuration is the block of a guide that begins with this line. Nothing runs
 /// yet. The test fails if a program is missing, or hosts cannot be created.
 pub fn cluster(guide: &str, first_line: &str, programs: &[&str]) -> TestCluster {
+    cluster_with(&block(guide, first_line), programs)
+}
+
+/// The file of docs/PAIR.md.
+pub fn pair_file() -> String {
+    block("PAIR.md", "# /etc/tcpffee/tcpffee.toml")
+}
+
+/// The cluster of docs/PAIR.md.
+pub fn pair(programs: &[&str]) -> TestCluster {
+    cluster_with(&pair_file(), programs)
+}
+
+/// The same as [`cluster`], with this file.
+pub fn cluster_with(file: &str, programs: &[&str]) -> TestCluster {
     if let Some(program) = programs.iter().find(|program| find(program).is_none()) {
         crate::support::cannot_run(format_args!("{program} is missing: apt install {program}"));
     }
-    let config = ClusterConfig::from_file(&block(guide, first_line));
+    let config = ClusterConfig::from_file(file);
     let mut cluster = TestCluster::new(3, 3, config);
     let secret = cluster.node(1).path("secret");
     std::fs::write(&secret, "the secret of the guide's nodes\n").unwrap();
@@ -30,7 +45,7 @@ pub fn cluster(guide: &str, first_line: &str, programs: &[&str]) -> TestCluster 
 
 /// Adds a third proxy to the guide's pair, and makes the cluster strict.
 pub fn strict_trio(mut cluster: TestCluster) -> TestCluster {
-    let third = "[[peers]]\nhost = \"10.77.0.3\"\nmac_address = \"02:77:00:00:00:03\"\n";
+    let third = "[[peers]]\nhost = \"10.77.0.3\"\n";
     let add = |settings: Settings| Settings::of_file(&(settings.text() + third));
     cluster.config = cluster
         .config

@@ -1,4 +1,4 @@
-//! A virtual IP by keepalived, with the files of docs/CLUSTER.md.
+//! A virtual IP by keepalived, with the files of docs/PAIR.md.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::process::Command;
@@ -10,7 +10,6 @@ use crate::support::cluster::{TestCluster, network};
 use crate::support::wait::{eventually_some, holds_within};
 use crate::support::{client, eventually, process};
 
-const GUIDE: &str = "CLUSTER.md";
 /// The clients' address of the cluster, as in the guide.
 const VIRTUAL: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 200);
 const ALL: [usize; 3] = [1, 2, 3];
@@ -21,11 +20,7 @@ const A_WHILE: Duration = Duration::from_secs(6);
 const SETTLED: Duration = Duration::from_millis(1_500);
 
 fn pair() -> TestCluster {
-    guides::cluster(
-        GUIDE,
-        "# /etc/tcpffee/tcpffee.toml",
-        &["keepalived", "curl"],
-    )
+    guides::pair(&["keepalived", "curl"])
 }
 
 /// keepalived on all nodes.

@@ -124,3 +124,15 @@ fn a_node_that_could_not_rejoin_is_not_upgraded() {
     node.fill_disk();
     expect_failure(config, "No space left");
 }
+
+#[test]
+#[ignore = "takes long, needs root"]
+fn a_node_of_a_pair_is_healthy_as_soon_as_its_upgrade_has_succeeded() {
+    let mut cluster = super::guides::pair(&[]);
+    cluster.start(&[1, 2]);
+    for node in [1, 2].repeat(scaled(2, 10)) {
+        cluster.node_mut(node).upgrade();
+        let status = cluster.node(node).subcommand(&["status"]);
+        assert_eq!(status.code, 0, "{}", status.text);
+    }
+}

@@ -402,3 +402,10 @@ fn source_addresses_are_checked() {
         );
     }
 }
+
+#[test]
+fn a_missing_expiration_names_plain_balancing_too() {
+    let (_, log) = crate::support::Proxy::builder_from_text("ports = 5280\nservers = '127.0.0.11'")
+        .expect_failure();
+    assert!(log.contains("expiration = 10, or sticky = false"), "{log}");
+}

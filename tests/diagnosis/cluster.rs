@@ -1,9 +1,12 @@
 //! The same in a cluster whose file has no `mac_address`.
 
+use std::time::{Duration, Instant};
+
 use super::expect;
+use crate::cluster::guides;
 use crate::services::cluster::ask;
 use crate::support::cluster::{ClusterConfig, TestCluster, network};
-use crate::support::{PATIENCE, eventually};
+use crate::support::{PATIENCE, eventually, http};
 
 #[test]
 #[ignore = "needs root"]
@@ -65,4 +68,50 @@ fn nodes_go_by_their_hosts_and_answers_say_what_is_local() {
             .any(|id| format!(" {it}").contains(id))),
         None
     );
+}
+
+#[test]
+#[ignore = "takes long, needs root"]
+fn status_names_the_holder_of_the_virtual_ip_and_warns_if_there_is_none() {
+    const WARNING: &str = "no node holds the virtual IP 10.77.0.200";
+    let mut cluster = guides::pair(&[]);
+    cluster.config = cluster
+        .config
+        .clone()
+        .set("bind_addr", vec!["10.77.0.200", "10.88.0.1"]);
+    cluster
+        .node(1)
+        .host()
+        .ip("route add local 10.88.0.1 dev lo");
+    let began = Instant::now();
+    cluster.start(&[1, 2]);
+    let status = || cluster.node(1).subcommand(&["status"]).text;
+    eventually("status warns", || status().contains(WARNING));
+    assert!(began.elapsed() >= Duration::from_secs(10));
+    assert!(
+        !status().contains("virtual IP 10.88.0.1"),
+        "a local route is enough"
+    );
+    expect(
+        cluster.node(1).process(),
+        "explain 192.0.2.7",
+        0,
+        &["may fail", WARNING],
+    );
+    let ready = || http::get(([127, 0, 0, 1], 2340).into(), "/api/v1/ready").status;
+    assert_eq!(cluster.node(1).host().run(ready), 200);
+    for (node, line) in [
+        (2, "does not hold 10.77.0.200; node 10.77.0.2 holds it"),
+        (
+            1,
+            "this node holds 10.77.0.200; node 10.77.0.2 holds it too",
+        ),
+    ] {
+        cluster
+            .node(node)
+            .host()
+            .ip("address add 10.77.0.200/24 dev eth0");
+        eventually(line, || status().contains(line));
+        assert!(!status().contains(WARNING));
+    }
 }

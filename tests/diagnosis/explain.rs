@@ -384,3 +384,22 @@ fn a_family_without_a_listener_and_a_table_of_connected_clients_are_named() {
         &["may fail", "no client with a connection gives way"],
     );
 }
+
+#[test]
+fn a_client_at_a_server_that_fails_its_check_and_accepts_is_told_the_remedies() {
+    let scene = start(&[
+        AB,
+        "groups.a.healthchecks = [{ http_target = '/ready', interval = 1, fall = 1 }]",
+    ]);
+    scene.command(&format!("sticks move {} a", scene.block.client(1)));
+    explains(
+        &scene,
+        1,
+        &[
+            "may fail",
+            "/ready",
+            "`tcpffee disable a`",
+            "fall_action = \"Disabled\"",
+        ],
+    );
+}

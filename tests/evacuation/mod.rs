@@ -28,7 +28,11 @@ const VIRTUAL_6: IpAddr = IpAddr::V6(Ipv6Addr::new(0xfd77, 0, 0, 0, 0, 0, 0, 0x2
 const SERVER_6: IpAddr = IpAddr::V6(Ipv6Addr::new(0xfd77, 0, 0, 0, 0, 0, 0, 0x100));
 const CLIENT_6: IpAddr = IpAddr::V6(Ipv6Addr::new(0xfd77, 0, 0, 0, 0, 0, 0, 0x254));
 
-/// The guide's port, with servers that greet and echo.
+/// A pair with the default timeouts.
+const PAIR: &str = "ports = [5280, 5281]\nexpiration = 300\nservers = ['10.77.0.100', '10.77.0.101']
+healthchecks = [{}]\nraft_bind_addr = '0.0.0.0'\n[[peers]]\nhost = '10.77.0.1'\n[[peers]]\nhost = '10.77.0.2'\n";
+
+/// The pair's port, with servers that greet and echo.
 const ECHO: u16 = 5280;
 /// At these, the test has the server's end too: by IPv4, by IPv6, and of a server with one slot.
 const BOTH_ENDS: u16 = 7000;
@@ -69,11 +73,7 @@ struct Ends {
 impl Scene {
     /// Nothing runs yet. `more` is added to the file.
     fn new(nodes: usize, more: &str) -> Scene {
-        let mut cluster = guides::cluster(
-            GUIDE,
-            "# /etc/tcpffee/tcpffee.toml",
-            &["keepalived", "curl"],
-        );
+        let mut cluster = guides::cluster_with(PAIR, &["keepalived", "curl"]);
         let third = if nodes == 3 {
             "[[peers]]\nhost = \"10.77.0.3\"\n"
         } else {

@@ -19,7 +19,7 @@ pub fn run(machine: &Machine, text: &str) {
 }
 
 /// Commands begin with `$ ` and continue after a backslash. The following lines are their output.
-fn steps(text: &str) -> Vec<(String, String)> {
+pub fn steps(text: &str) -> Vec<(String, String)> {
     let mut steps: Vec<(String, String)> = Vec::new();
     let mut is_command = false;
     for line in text.lines() {

@@ -6,7 +6,7 @@
 //! in [`page::ELSEWHERE`].
 
 mod cluster;
-mod console;
+pub mod console;
 mod guides;
 pub(crate) mod links;
 mod manuals;

@@ -26,7 +26,6 @@ pub const ELSEWHERE: &[(&str, &str, &str)] = &[
         "tcpffee drain 127.0.0.12 --wait",
         "tests/config/man/examples.rs",
     ),
-    (EVACUATING, "# /etc/tcpffee/tcpffee.toml", EVACUATION),
     (EVACUATING, "# /etc/keepalived/keepalived.conf", EVACUATION),
     (
         "docs/TRANSPARENT.md",
@@ -180,7 +179,12 @@ pub fn pages() -> Vec<String> {
 /// A page is run here if one of these files names it.
 #[test]
 fn every_example_of_every_page_is_run() {
-    let files = ["cluster.rs", "guides.rs", "manuals.rs"];
+    let files = [
+        "cluster.rs",
+        "guides.rs",
+        "manuals.rs",
+        "../package/tutorials.rs",
+    ];
     let tests = files.map(|name| read(&format!("tests/examples/{name}")));
     for page in pages() {
         let is_run = tests.concat().contains(&format!("\"{page}\""));

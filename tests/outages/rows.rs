@@ -264,15 +264,9 @@ pub static ROWS: &[Row] = &[
         ..BRISK
     },
     Row {
-        name: "CLUSTER.md",
-        file: File::Printed("docs/CLUSTER.md", "freebind"),
+        name: "PAIR.md",
+        file: File::Printed("docs/PAIR.md", "freebind"),
         servers: &["10.77.0.100", "10.77.0.101", "10.77.0.102"],
-        ..PLAIN
-    },
-    Row {
-        name: "EVACUATING.md",
-        file: File::Printed("docs/EVACUATING.md", "servers"),
-        servers: &["10.77.0.100", "10.77.0.101"],
         ..PLAIN
     },
     Row {

@@ -2,14 +2,14 @@
 //! two networks without a route between them, and the machines have a firewall.
 
 use std::net::Ipv4Addr;
-use std::process::Command;
 
 use crate::evacuation::networks::add_strict_firewall;
+use crate::examples::page::read;
 use crate::package::machine::Machine;
 use crate::support::guide::changed;
 use crate::support::host::Host;
 use crate::support::wait::{eventually, eventually_some};
-use crate::support::{Backend, client, real};
+use crate::support::{Backend, client};
 
 const CLIENT: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 100);
 const VIRTUAL: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 200);
@@ -25,18 +25,8 @@ peer_secret_file = "/etc/tcpffee/peer_secret"
 peers = [{ host = "10.77.0.1" }, { host = "10.77.0.2" }]
 "#;
 
-/// The bare system has no package sources, so it gets this machine's programs.
 fn install_keepalived(machine: &Machine, number: u8) {
-    let mut copy = Command::new("sh");
-    copy.arg("-ec").arg(
-        r#"programs="/usr/sbin/keepalived /usr/bin/curl"
-        for file in $programs /lib/systemd/system/keepalived.service $(ldd $programs | grep -o '/[^ ]* '); do
-            test -e "$0/$file" || cp "$file" "$0/$file"
-        done"#,
-    );
-    copy.arg(machine.path("/"));
-    real::run(copy);
-
+    machine.copy_programs(&["keepalived", "curl"]);
     let mut text = machine.read("/usr/share/doc/tcpffee/examples/keepalived.conf");
     if number == 2 {
         text = changed(&text, "priority 200", "priority 150");
@@ -96,7 +86,13 @@ fn a_connection_outlives_restarts_of_keepalived_and_reboots_of_both_machines() {
     let _server = networks[1].run(|| Backend::echo("alder", SERVER, &[5280]));
     let mut machines = [1, 2].map(|number| node(&networks, number));
     let set_up = |machine: &Machine, number| {
-        machine.ok("sed -n 's/^#   //p' /usr/share/doc/tcpffee/examples/movable.conf | sh -e");
+        for line in read("docs/PAIR.md")
+            .lines()
+            .filter(|it| it.ends_with("movable.conf"))
+        {
+            machine.ok(line);
+        }
+        machine.ok("systemctl daemon-reload; systemctl restart tcpffee");
         install_keepalived(machine, number);
     };
     set_up(&machines[0], 1);

@@ -202,6 +202,23 @@ impl Machine {
         self.ok("dpkg --install /tmp/package.deb")
     }
 
+    /// Gives the system these programs of this machine, with their libraries and units. The bare system
+    /// has no package sources.
+    pub fn copy_programs(&self, names: &[&str]) {
+        let mut copy = Command::new("sh");
+        copy.arg("-ec").arg(
+            r#"for name; do
+                program=$(PATH=/usr/sbin:/usr/bin command -v "$name")
+                for file in $program /lib/systemd/system/$name.service $(ldd $program | grep -o '/[^ ]* '); do
+                    test ! -e "$file" || test -e "$0/$file" || cp "$file" "$0/$file"
+                done
+                test ! -d "/etc/$name" || mkdir -p "$0/etc/$name"
+            done"#,
+        );
+        copy.arg(self.path("/")).args(names);
+        crate::support::real::run(copy);
+    }
+
     /// Runs something in its network.
     pub fn inside<T: Send + 'static>(&self, job: impl FnOnce() -> T + Send + 'static) -> T {
         self.host.run(job)

@@ -18,4 +18,5 @@ mod service;
 mod setpriv;
 mod system_updates;
 mod tarball;
+mod tutorials;
 mod upgrade;
