@@ -251,10 +251,8 @@ mod tests {
         rustix::thread::set_no_new_privs(true).unwrap();
         let mode = libc::c_ulong::from(libc::SECCOMP_MODE_FILTER);
         // SAFETY: `filter` points to as many rules as it states, and the kernel copies them.
-        assert_eq!(
-            unsafe { libc::prctl(libc::PR_SET_SECCOMP, mode, &raw const filter) },
-            0
-        );
+        let result = unsafe { libc::prctl(libc::PR_SET_SECCOMP, mode, &raw const filter) };
+        assert_eq!(result, 0);
     }
 
     #[test]
