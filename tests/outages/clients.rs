@@ -2,11 +2,12 @@
 
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream, UdpSocket};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use crate::support::{client, real};
 
-/// How long a client waits for an answer.
+/// How long a client waits for an answer while a server fails.
 pub const TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Returns the number of the server.
@@ -17,10 +18,16 @@ pub struct Client<'a> {
     pub id: u32,
     pub to: SocketAddr,
     pub servers: &'a [&'a str],
+    pub timeout: Duration,
+    /// If this is given, the client leaves its answered connection open, and puts it here.
+    pub kept: Option<&'a Mutex<Vec<TcpStream>>>,
 }
 
 impl Client<'_> {
     fn address(&self) -> Ipv4Addr {
+        if self.servers.contains(&&*self.to.ip().to_string()) {
+            return Ipv4Addr::UNSPECIFIED; // a loopback address cannot reach a server directly
+        }
         Ipv4Addr::from(u32::from(Ipv4Addr::new(127, 1, 0, 1)) + self.id)
     }
 
@@ -29,13 +36,13 @@ impl Client<'_> {
         self.servers.iter().position(|it| answer.contains(it))
     }
 
-    fn connect(&self) -> Option<TcpStream> {
+    pub fn connect(&self) -> Option<TcpStream> {
         let stream = client::connect(self.address().into(), self.to).ok()?;
-        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+        stream.set_read_timeout(Some(self.timeout)).unwrap();
         Some(stream)
     }
 
-    fn over_tcp(&self, request: &[u8]) -> Option<usize> {
+    pub fn over_tcp(&self, request: &[u8]) -> Option<usize> {
         let mut stream = self.connect()?;
         stream.write_all(request).ok()?;
         let (mut answer, mut length) = ([0; 4096], 0);
@@ -45,12 +52,15 @@ impl Client<'_> {
                 .ok()
                 .filter(|&it| it > 0)?;
         }
+        if let Some(kept) = self.kept {
+            kept.lock().unwrap().push(stream);
+        }
         self.server_in(&answer[..length])
     }
 
     fn over_udp(&self, request: &[u8]) -> Option<usize> {
         let socket = UdpSocket::bind((self.address(), 0)).unwrap();
-        socket.set_read_timeout(Some(TIMEOUT)).unwrap();
+        socket.set_read_timeout(Some(self.timeout)).unwrap();
         socket.send_to(request, self.to).unwrap();
         let mut answer = [0; 512];
         let length = socket.recv(&mut answer).ok()?;
@@ -63,7 +73,7 @@ pub fn greeting(client: &Client<'_>) -> Option<usize> {
 }
 
 pub fn http(client: &Client<'_>) -> Option<usize> {
-    client.over_tcp(b"GET / HTTP/1.0\r\n\r\n")
+    client.over_tcp(b"GET / HTTP/1.1\r\nHost: www.example.net\r\n\r\n")
 }
 
 /// Clients with an even id visit one site, the others another.
@@ -74,7 +84,7 @@ pub fn https(client: &Client<'_>) -> Option<usize> {
         &format!("https://{site}.example.net/"),
     );
     curl.args(["--insecure", "--connect-to", &format!("::{}", client.to)]);
-    curl.args(["--max-time", &TIMEOUT.as_secs().to_string()]);
+    curl.args(["--max-time", &client.timeout.as_secs().to_string()]);
     client.server_in(&real::outcome(curl).stdout)
 }
 
@@ -106,19 +116,15 @@ pub fn sql_write(client: &Client<'_>) -> Option<usize> {
     sql(client, "select txid_current(), inet_server_addr()")
 }
 
-fn sql(client: &Client<'_>, query: &str) -> Option<usize> {
+pub fn sql(client: &Client<'_>, query: &str) -> Option<usize> {
     let login = b"\0\0\0\x17\0\x03\0\0user\0postgres\0\0";
+    let logout: &[u8] = if client.kept.is_some() {
+        b""
+    } else {
+        b"X\0\0\0\x04"
+    };
     let length = (query.len() as u32 + 5).to_be_bytes();
-    client.over_tcp(
-        &[
-            &login[..],
-            b"Q",
-            &length,
-            query.as_bytes(),
-            b"\0X\0\0\0\x04",
-        ]
-        .concat(),
-    )
+    client.over_tcp(&[&login[..], b"Q", &length, query.as_bytes(), b"\0", logout].concat())
 }
 
 /// Subscribes to a retained message.

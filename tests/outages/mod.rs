@@ -3,8 +3,13 @@
 //! `rows.rs` states for each example the longest outage and which clients may move. Each trial runs the file
 //! standalone and in a cluster, beside HAProxy or nginx with the same servers, and prints the outages.
 //! `TESTS_ROWS` selects the trials whose title contains its text, such as `redis` or `Hangs`.
+//!
+//! In `busy_servers.rs` and `ordinary_day.rs` no server fails, so no client may be cut or moved.
 
+mod busy_servers;
 mod clients;
+mod one_node;
+mod ordinary_day;
 mod rows;
 pub mod servers;
 mod site;

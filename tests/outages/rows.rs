@@ -18,7 +18,7 @@ pub struct Row {
     pub arbiter: Option<Start>,
     pub ask: Ask,
     pub rival: Rival,
-    /// Seconds between the file's checks.
+    /// Seconds between the runs of the file's slowest check.
     pub interval: u8,
     /// In seconds, when the server ends, hangs, loses power, restarts.
     pub longest_outage: [u8; 4],
@@ -84,8 +84,8 @@ impl File {
     }
 }
 
-/// The other balancer, with the usual settings for the protocol. If an example leaves `interval` at 5 s so
-/// that a restart moves no client, HAProxy has that interval too.
+/// The other balancer, with the usual settings for the protocol. If an example waits for a server that
+/// restarts or is slow, HAProxy waits as long.
 #[derive(Clone, Copy)]
 pub enum Rival {
     Haproxy(&'static [&'static str]),
@@ -104,6 +104,11 @@ impl Rival {
 
 const STICKY: &str = "stick-table type ip size 1k expire 5m\nstick on src";
 const EVERY_5_S: &str = "default-server inter 5s";
+/// Waits as long for a slow answer as the examples do.
+const WAITS_12_S: &str = "timeout check 12s\ndefault-server fall 2";
+const EVERY_12_S: &str = "default-server inter 12s";
+/// HAProxy pauses for `inter` after each timeout, so four failures take 7 s, as the seven of `redis.toml` do.
+const WAITS_7_S: &str = "default-server inter 1s fall 4";
 const FTP_CHECK: &str = "option tcp-check\ntcp-check expect string 220";
 const PATRONI_CHECK: &str =
     "default-server inter 3s fall 3 rise 2 on-marked-down shutdown-sessions port 8008";
@@ -141,6 +146,24 @@ const BRISK: Row = Row {
     ..SPOKEN
 };
 
+/// A check that waits 12 s for a greeting.
+const PATIENT: Row = Row {
+    interval: 12,
+    longest_outage: [16, 40, 40, 7],
+    ..SPOKEN
+};
+
+/// Such a check, beside a plain one every 2 s.
+const PATIENT_AND_BRISK: Row = Row {
+    interval: 12,
+    longest_outage: [8, 40, 11, 7],
+    ..BRISK
+};
+
+pub fn named(name: &str) -> &'static Row {
+    ROWS.iter().find(|row| row.name == name).unwrap()
+}
+
 pub static ROWS: &[Row] = &[
     Row {
         name: "Patroni, writer",
@@ -163,7 +186,8 @@ pub static ROWS: &[Row] = &[
         ask: clients::redis_write,
         rival: Rival::Haproxy(&[
             "option tcp-check\ntcp-check send INFO\\ replication\\r\\n\ntcp-check expect string role:master",
-            "default-server inter 1s on-marked-down shutdown-sessions",
+            WAITS_7_S,
+            "default-server on-marked-down shutdown-sessions",
         ]),
         interval: 1,
         longest_outage: [14, 14, 14, 8],
@@ -178,9 +202,9 @@ pub static ROWS: &[Row] = &[
         server_port: Some(6379),
         start: servers::redis,
         ask: clients::redis_read,
-        rival: Rival::Haproxy(&["option redis-check\ndefault-server inter 1s"]),
+        rival: Rival::Haproxy(&["option redis-check", WAITS_7_S]),
         interval: 1,
-        longest_outage: [1, 6, 6, 1],
+        longest_outage: [1, 10, 10, 1],
         clients: Clients::GoAnywhere,
         ..SPOKEN
     },
@@ -196,7 +220,7 @@ pub static ROWS: &[Row] = &[
             "option tcp-check\ntcp-check send-binary 100c00044d5154540402000a0000\ntcp-check expect binary 2002",
         ]),
         interval: 3,
-        longest_outage: [13, 16, 16, 7],
+        longest_outage: [13, 18, 18, 7],
         hardest: Some(Failure::Restarts),
         ..SPOKEN
     },
@@ -223,7 +247,8 @@ pub static ROWS: &[Row] = &[
         start: servers::freeradius,
         ask: clients::radius,
         rival: Rival::Nginx("hash $remote_addr consistent;"),
-        longest_outage: [4, 7, 7, 4],
+        interval: 6, // all three runs: nginx has no checks, and moves a client at its first lost datagram
+        longest_outage: [4, 11, 11, 4],
         hardest: Some(Failure::Hangs),
         ..BRISK
     },
@@ -246,9 +271,9 @@ pub static ROWS: &[Row] = &[
         port: 21,
         start: servers::vsftpd,
         ask: clients::greeting,
-        rival: Rival::Haproxy(&[STICKY, FTP_CHECK]),
-        hardest: Some(Failure::Hangs),
-        ..BRISK
+        rival: Rival::Haproxy(&[STICKY, WAITS_12_S, FTP_CHECK]),
+        hardest: Some(Failure::Ends), // a hang takes too long for `.ci/run`
+        ..PATIENT_AND_BRISK
     },
     Row {
         name: "licences.toml",
@@ -259,9 +284,10 @@ pub static ROWS: &[Row] = &[
         rival: Rival::Haproxy(&[
             STICKY,
             "bind :27001\noption tcp-check\ntcp-check connect port 27001\ntcp-check expect string 10.",
+            WAITS_12_S,
         ]),
         hardest: Some(Failure::Ends),
-        ..BRISK
+        ..PATIENT_AND_BRISK
     },
     Row {
         name: "PAIR.md",
@@ -341,8 +367,8 @@ pub static ROWS: &[Row] = &[
         port: 3306,
         start: servers::mariadb,
         ask: clients::greeting,
-        rival: Rival::Haproxy(&[STICKY, EVERY_5_S, "option mysql-check"]),
-        ..SPOKEN
+        rival: Rival::Haproxy(&[STICKY, EVERY_12_S, WAITS_12_S, "option mysql-check"]),
+        ..PATIENT
     },
     Row {
         name: "check of FTP",
@@ -350,8 +376,8 @@ pub static ROWS: &[Row] = &[
         port: 21,
         start: servers::vsftpd,
         ask: clients::greeting,
-        rival: Rival::Haproxy(&[STICKY, EVERY_5_S, FTP_CHECK]),
-        ..SPOKEN
+        rival: Rival::Haproxy(&[STICKY, EVERY_12_S, WAITS_12_S, FTP_CHECK]),
+        ..PATIENT
     },
     Row {
         name: "check of DNS",

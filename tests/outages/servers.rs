@@ -89,13 +89,15 @@ impl Place {
 }
 
 /// For the examples that name no protocol. It has the ports of all of them.
+/// As many sites do, it closes a request for a bare address, 192.0.2.1, without an answer.
 pub fn web(place: &Place) -> Vec<Server> {
     let ports = [80, 443, 5060, 5280, 5281];
     let listen = ports.map(|port| format!("listen $IP:{port};")).concat();
-    vec![place.nginx(
-        &format!("http {{ access_log off; server {{ {listen} return 200 $IP; }} }}"),
-        &ports,
-    )]
+    let config = format!(
+        "http {{ access_log off; keepalive_timeout 1h; server {{ {listen} return 200 $IP; }}\n\
+         server {{ {listen} server_name 192.0.2.1; return 444; }} }}"
+    );
+    vec![place.nginx(&config, &ports)]
 }
 
 pub fn https(place: &Place) -> Vec<Server> {
@@ -129,9 +131,18 @@ pub fn redis(place: &Place) -> Vec<Server> {
     } else {
         "--replicaof 10.0.0.11 6379"
     };
-    let line =
-        format!("redis-server --bind $IP --protected-mode no --repl-diskless-sync-delay 0 {role}");
+    let line = format!(
+        "redis-server --bind $IP --protected-mode no --repl-diskless-sync-delay 0 \
+         --enable-debug-command yes {role}"
+    );
     vec![place.start(&line, &[6379])]
+}
+
+/// Has room for 40 connections.
+pub fn small_redis(place: &Place) -> Vec<Server> {
+    let programs = redis(place);
+    place.run("redis-cli -h $IP CONFIG SET maxclients 40");
+    programs
 }
 
 pub fn sentinel(place: &Place) -> Vec<Server> {
@@ -147,6 +158,13 @@ pub fn mosquitto(place: &Place) -> Vec<Server> {
     let server = place.start("mosquitto -c mosquitto.conf", &[1883]);
     place.run("mosquitto_pub -h $IP -q 1 -r -t name -m $IP");
     vec![server]
+}
+
+/// Has room for about 40 connections.
+pub fn small_mosquitto(place: &Place) -> Vec<Server> {
+    let programs = mosquitto(place);
+    place.run(&format!("prlimit --nofile=48 --pid {}", programs[0].pid()));
+    programs
 }
 
 pub fn freeradius(place: &Place) -> Vec<Server> {
@@ -171,11 +189,22 @@ pub fn freeradius(place: &Place) -> Vec<Server> {
 }
 
 pub fn vsftpd(place: &Place) -> Vec<Server> {
+    vsftpd_with(place, "")
+}
+
+/// Waits 10 s before each greeting, in the TCP wrappers, where a silent name server would delay it.
+pub fn slow_vsftpd(place: &Place) -> Vec<Server> {
+    place.write("hosts.allow", "vsftpd: ALL: spawn /bin/sleep 10\n");
+    place.run("mount --bind hosts.allow /etc/hosts.allow");
+    vsftpd_with(place, "tcp_wrappers=YES\n")
+}
+
+fn vsftpd_with(place: &Place, settings: &str) -> Vec<Server> {
     let config = "listen=YES\nlisten_address=$IP\nanonymous_enable=YES\nno_anon_password=YES\n\
                   anon_root=$DIR\nsecure_chroot_dir=$DIR\npasv_address=10.0.0.1\nftpd_banner=$IP\n\
                   pasv_min_port=30000\npasv_max_port=30099\n\
                   seccomp_sandbox=NO\nisolate=NO\nisolate_network=NO\n";
-    place.write("vsftpd.conf", config);
+    place.write("vsftpd.conf", &[config, settings].concat());
     vec![place.start("vsftpd vsftpd.conf", &[21])]
 }
 
@@ -192,7 +221,8 @@ pub fn slapd(place: &Place) -> Vec<Server> {
 
 pub fn mariadb(place: &Place) -> Vec<Server> {
     let line = "mariadbd --no-defaults --datadir=$DIR --skip-innodb --default-storage-engine=myisam --user=root \
-                --socket=$DIR/socket --bind-address=$IP --skip-name-resolve --skip-grant-tables --version=$IP";
+                --socket=$DIR/socket --bind-address=$IP --skip-name-resolve --skip-grant-tables --version=$IP \
+                --connect-timeout=600";
     vec![place.start(line, &[3306])]
 }
 

@@ -2,11 +2,13 @@
 
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
+use std::os::fd::AsFd;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
 
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
+use rustix::thread::move_into_link_name_space;
 use tempfile::TempDir;
 
 use super::rows::{Rival, Row};
@@ -19,6 +21,12 @@ use crate::support::{Proxy, cannot_run, eventually};
 const PAIR: &str =
     "raft_bind_addr = '0.0.0.0'\npeers = [{ host = '10.77.0.1' }, { host = '10.77.0.2' }]\n";
 
+pub fn switch() -> Host {
+    let switch = Host::new().unwrap_or_else(|reason| cannot_run(reason));
+    switch.ip("link add name switch up type bridge");
+    switch
+}
+
 /// A host with its programs. All other addresses are on its link.
 pub struct Machine {
     programs: Vec<Server>,
@@ -28,7 +36,7 @@ pub struct Machine {
 }
 
 impl Machine {
-    fn new(switch: &Host, ip: Ipv4Addr, files: &Path) -> Machine {
+    pub fn new(switch: &Host, ip: Ipv4Addr, files: &Path) -> Machine {
         let host = Host::new().unwrap();
         let mac = format!("02:77:00:00:00:{:02x}", ip.octets()[3]);
         switch.ip(format!(
@@ -45,6 +53,12 @@ impl Machine {
             host,
             place: Place::new(ip, files),
         }
+    }
+
+    /// Moves the calling thread into this host's network.
+    pub fn enter(&self) {
+        let network = fs::File::open(self.host.namespace()).unwrap();
+        move_into_link_name_space(network.as_fd(), None).unwrap();
     }
 
     pub fn start(&mut self, start: Start) {
@@ -80,7 +94,7 @@ impl Machine {
     }
 
     /// Installs what the examples ask for, and starts tcpffee.
-    fn start_proxy(&mut self, file: String, servers: &[&str]) {
+    pub fn start_proxy(&mut self, file: String, servers: &[&str]) {
         let peers = (0..3).map(|pod| format!("10.77.0.{} tcpffee-{pod}.tcpffee-peers\n", pod + 1));
         let names = servers
             .iter()
@@ -166,8 +180,7 @@ pub struct Site {
 impl Site {
     pub fn start(row: &'static Row) -> Site {
         let files = real::directory();
-        let switch = Host::new().unwrap_or_else(|reason| cannot_run(reason));
-        switch.ip("link add name switch up type bridge");
+        let switch = switch();
         let server = |ip, start| {
             let mut machine = Machine::new(&switch, ip, files.path());
             machine.start(start);

@@ -1,16 +1,13 @@
 //! Lets the first server of a site fail and return, and records what the clients see.
 
-use std::fs::File;
-use std::os::fd::AsFd;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
-use rustix::thread::move_into_link_name_space;
 
-use super::clients::Client;
+use super::clients::{Client, TIMEOUT};
 use super::rows::{Clients, Row};
 use super::site::{Balancer, Machine, Site};
 use crate::support::host::Host;
@@ -65,12 +62,13 @@ impl Watched<'_> {
     /// Moves the calling thread to one of the nodes.
     fn ask(&self, id: usize, turn: usize) -> Option<usize> {
         let nodes = &self.balancer.nodes;
-        let network = File::open(nodes[turn % nodes.len()].host.namespace()).unwrap();
-        move_into_link_name_space(network.as_fd(), None).unwrap();
+        nodes[turn % nodes.len()].enter();
         (self.row.ask)(&Client {
             id: (self.first_id + id) as u32,
             to: self.balancer.address,
             servers: self.row.servers,
+            timeout: TIMEOUT,
+            kept: None,
         })
     }
 
@@ -242,7 +240,7 @@ fn fail_and_return(
 }
 
 /// Ends the clients, also after a failed assertion.
-struct SetAtDrop<'a>(&'a AtomicBool);
+pub struct SetAtDrop<'a>(pub &'a AtomicBool);
 
 impl Drop for SetAtDrop<'_> {
     fn drop(&mut self) {

@@ -23,7 +23,10 @@ const PASSES: u64 = 5;
 fn passes_unnoticed(block: &AddressBlock, title: &str, server: &Server, port: u16) -> Proxy {
     let example = guide::block("HEALTH_CHECKS.md", &format!("# {title}"));
     let (_, keys) = example.split_once("healthchecks]]").unwrap();
-    let keys = keys.replace("interval = 1\n", "");
+    let keys = keys.split_inclusive('\n');
+    let keys = String::from_iter(
+        keys.filter(|it| !it.starts_with("interval") && !it.starts_with("timeout")),
+    );
     let settings = Settings::new(block)
         .ports(&[port])
         .set("udp_ports", vec![u32::from(port)])

@@ -99,9 +99,9 @@ fn users_get_a_server_with_a_free_seat_and_holders_stay() {
         daemons[usize::from(full == "10.0.0.12")].pop();
         await_status(&other, "Up");
         await_status(full, "Disabled");
-        proxy
-            .log
-            .wait("the reason", |it| it.contains("did not print \"acme: UP\""));
+        proxy.log.wait("the reason", |it| {
+            it.contains("-> Disabled") && it.contains(":27001")
+        });
         assert!(start(1).has_seat());
     });
 }
@@ -111,7 +111,7 @@ fn the_seat_check_counts_free_seats_and_passes_exit_codes_on() {
     let script = EXAMPLE.split("'''").nth(1).unwrap();
     let run = |lmutil: &str| {
         let mut shell = std::process::Command::new("/bin/sh");
-        shell.args(["-c", &format!("lmutil() {{ {lmutil}; }}{script}")]);
+        shell.args(["-c", &format!("timeout() {{ {lmutil}; }}{script}")]);
         shell.output().unwrap()
     };
     let full = "(Total of 5 licenses issued;  Total of 5 licenses in use)";
@@ -131,7 +131,8 @@ fn the_seat_check_counts_free_seats_and_passes_exit_codes_on() {
         let text = String::from_utf8(output.stdout).unwrap();
         assert_eq!(text, format!("free seats: {free}\n"), "{report}");
     }
-    for code in [126, 127] {
+    assert_eq!(run("return 124").stdout, b"free seats: unknown\n");
+    for code in [1, 126, 127] {
         assert_eq!(run(&format!("return {code}")).status.code(), Some(code));
     }
 }
