@@ -5,7 +5,9 @@ use std::net::{Ipv4Addr, SocketAddr};
 use super::console;
 use super::page::{Example, examples, read};
 use super::stage::Machine;
-use crate::support::{Backend, cannot_run, eventually};
+use crate::outages::servers::{Place, vsftpd};
+use crate::support::host::Host;
+use crate::support::{Backend, cannot_run, eventually, real};
 
 const PROXY: Ipv4Addr = Ipv4Addr::LOCALHOST;
 const PORTS: &[u16] = &[5280, 5281, 5282];
@@ -112,10 +114,41 @@ fn the_readme_works_as_printed() {
     });
     console::run(&machine, &tour.text);
     let machine = Machine::new();
+    let far = Host::new().unwrap();
+    machine.host().ip(format!(
+        "link add eth0 up type veth peer name eth0 netns {}",
+        far.namespace()
+    ));
+    machine.host().ip("address add 10.0.0.1/24 dev eth0");
+    far.ip("link set eth0 up");
+    let files = real::directory();
+    let _servers = [11, 12].map(|last| {
+        far.ip(format!("address add 10.0.0.{last}/24 dev eth0"));
+        let place = Place::new(Ipv4Addr::new(10, 0, 0, last), files.path());
+        far.run(move || vsftpd(&place))
+    });
     machine.configure(&configuration.text);
     machine.start_service();
-    let output = machine.shell(&commands.text);
+    // This client connects to the address that the server announces.
+    let download =
+        "curl --disable-epsv --no-ftp-skip-pasv-ip ftp://10.0.0.1/name | grep 10.0.0.1[12]";
+    let output = machine.shell(&format!("{}{download}", commands.text));
     assert!(output.is_success, "{}", output.text);
+}
+
+#[test]
+fn readme_and_man_page_have_the_first_check_of_the_ftp_example() {
+    let first_check = |text: &str| text.parse::<toml::Table>().unwrap()["healthchecks"][0].clone();
+    for page in ["README.md", "man/tcpffee.8"] {
+        let ftp = examples(page)
+            .into_iter()
+            .find(|it| it.text.contains("ports = [21,"));
+        assert_eq!(
+            first_check(&ftp.unwrap().text),
+            first_check(&read("packaging/examples/ftp.toml")),
+            "{page}"
+        );
+    }
 }
 
 #[test]

@@ -308,14 +308,6 @@ pub static ROWS: &[Row] = &[
         ..BRISK
     },
     Row {
-        name: "README.md",
-        file: File::Printed("README.md", "servers"),
-        port: 21,
-        start: servers::vsftpd,
-        ask: clients::greeting,
-        ..PLAIN
-    },
-    Row {
         name: "UDP.md",
         file: File::Printed("docs/UDP.md", "5060"),
         port: 5060,
