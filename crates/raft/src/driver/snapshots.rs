@@ -168,7 +168,8 @@ impl<F: Files> Node<F> {
     /// Queues the deletion of the log segments and older snapshots that the snapshot at `position`
     /// has made unnecessary.
     fn remove_before_snapshot(&mut self, position: Position) {
-        let first = self.instance.core.first_index();
+        // After a disk failure, the log in memory may begin far beyond the snapshot.
+        let first = self.instance.core.first_index().min(position.index.next());
         self.instance.log_job(LogJob::Compact(first));
         self.instance
             .snapshot_job(SnapshotJob::RemoveBefore(position));

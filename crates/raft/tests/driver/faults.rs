@@ -328,3 +328,31 @@ fn a_proposal_without_a_leader_ends_at_its_deadline() {
     assert_eq!(answer, Err(ProposalError::TimedOut));
     assert!(started.elapsed() >= Duration::from_millis(299));
 }
+
+#[test]
+fn a_node_keeps_following_when_its_hanging_disk_returns_after_it_counts_as_failed() {
+    let mut cluster = Cluster::start_adjusted(3, |config| {
+        config.snapshot_after_bytes = 4 * 1024 * 1024;
+    });
+    let (leader, slow) = (cluster.leader(), cluster.follower());
+    let put = format!("put a {}", "x".repeat(256 * 1024));
+    let oldest = cluster.folder_of(slow).join("store/0000000000000001.log");
+    cluster.expect(leader, &put, "ok");
+    cluster.agree();
+    assert!(oldest.exists());
+    cluster.nodes[slow].disk.sync_hangs.set(true);
+    for _ in 0..280 {
+        cluster.expect(slow, &put, "ok");
+    }
+    eventually("the node drops its log without a snapshot", || {
+        cluster.expect(leader, "put b 1", "ok");
+        cluster.status(slow).first > Index(280)
+    });
+    cluster.nodes[slow].disk.repair();
+    eventually("the log on disk is compacted", || !oldest.exists());
+    cluster.expect(slow, "put b 2", "ok");
+    cluster.stop(slow);
+    cluster.run(slow);
+    cluster.votes(slow);
+    cluster.agree();
+}
