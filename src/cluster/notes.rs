@@ -117,7 +117,9 @@ impl Notes {
         if note.sticks.is_empty() {
             return Ok(());
         }
-        self.link.node.operators().take_sticks(note.sticks)
+        let operators = self.link.node.operators();
+        let ops = operators.take_sticks(note.sticks)?;
+        operators.outcomes(ops).map(drop)
     }
 
     /// Sends a note to each connected member, if one is due. A short thread does the sending.
@@ -135,7 +137,7 @@ impl Notes {
             orders: orders.map(|it| it.undelivered()).unwrap_or_default(),
             sticks: Vec::new(),
         };
-        if node.phase().is_alone() && (note.disk.is_some() || !self.troubled_disks().is_empty()) {
+        if node.phase().is_alone() && !connected(status).is_empty() {
             self.share_sticks_if_due(status, generation);
         }
         let mut state = self.state.locked();
@@ -213,21 +215,17 @@ impl Notes {
     /// Sends the sticks to one node, if there are any, and waits until that node has them.
     pub fn send_sticks(&self, to: SocketAddr, config: &ProcessSettings) -> io::Result<()> {
         let (fallback, from) = (self.link.node.fallback(), self.link.node.identity().node.0);
-        if !fallback.has_claims() {
+        if !fallback.has_claims() && fallback.own_sticks(Cursor::START, 1).0.is_empty() {
             return Ok(());
         }
         let (mut link, mut next) = (connect(to, config)?, Some(Cursor::START));
+        let mut note = Note {
+            from,
+            ..Note::default()
+        };
         while let Some(cursor) = next {
-            let sticks;
-            (sticks, next) = fallback.own_sticks(cursor, STICKS_PER_NOTE);
-            send(
-                &mut link,
-                &Note {
-                    from,
-                    sticks,
-                    ..Note::default()
-                },
-            )?;
+            (note.sticks, next) = fallback.own_sticks(cursor, STICKS_PER_NOTE);
+            send(&mut link, &note)?;
         }
         Ok(())
     }

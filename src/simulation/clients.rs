@@ -169,6 +169,16 @@ impl World {
         }
     }
 
+    /// Returns whether the client has a connection to a node, in any state.
+    pub fn is_connected_client(&self, host: usize, client: u32) -> bool {
+        self.hosts[host].connections.values().any(|it| match it {
+            Connection::Waiting { attempt, .. } | Connection::Connecting { attempt, .. } => {
+                attempt.key == client
+            }
+            Connection::Open { key, .. } => *key == client,
+        })
+    }
+
     /// Cancels all scheduled return visits of new clients.
     pub fn forget_clients(&mut self) {
         self.returns.clear();

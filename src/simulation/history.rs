@@ -4,11 +4,10 @@
 use std::collections::BTreeMap;
 
 use super::files::Server;
-use super::world::{EXPIRATION_MS, STEP_MS};
+use super::world::STEP_MS;
 
-/// The time within which a client's activity certainly reaches the Raft log. Nodes report six times
-/// per `expiration`, and a report may be delayed.
-const REPORTED_WITHIN_MS: u64 = EXPIRATION_MS / 6 + 600;
+/// The longest delay of a report about a client's activity. Nodes report six times per `expiration`.
+const REPORT_DELAY_MS: u64 = 600;
 
 /// The time within which the Raft log certainly records that a node has enabled a group again, even
 /// if the node was cut off.
@@ -36,12 +35,37 @@ pub struct Violation {
     pub text: String,
 }
 
+/// Periods (from, to) for each server.
+#[derive(Debug, Default)]
+pub struct Periods(BTreeMap<Server, Vec<(u64, u64)>>);
+
+impl Periods {
+    /// Adds the step at the time `at` to the server's periods.
+    pub fn note(&mut self, server: Server, at: u64) {
+        let times = self.0.entry(server).or_default();
+        match times.last_mut() {
+            Some((_, to)) if at <= *to + STEP_MS => *to = at,
+            _ => times.push((at, at)),
+        }
+    }
+
+    /// Returns whether a period of the first visit's server may have had an effect between the visits.
+    fn lie_between(&self, first: &Visit, second: &Visit) -> bool {
+        let mut times = self.0.get(&first.server).into_iter().flatten();
+        times.any(|&(since, until)| {
+            since <= second.began && until + ENABLED_WITHIN_MS >= first.began
+        })
+    }
+}
+
 #[derive(Debug, Default)]
 pub struct History {
     visits: Vec<Visit>,
     /// For each server, the periods (from, to) in which at least one node had the server disabled
     /// or not configured.
-    disabled: BTreeMap<Server, Vec<(u64, u64)>>,
+    pub disabled: Periods,
+    /// For each server, the periods (from, to) in which it did not work. Idle clients may then leave it.
+    pub dead: Periods,
     /// The periods in which a node was cut off, paused or down, as (node, from, to).
     losses: Vec<(usize, u64, u64)>,
     /// The first violation that was recorded directly, rather than found later by comparing a
@@ -64,13 +88,15 @@ pub struct History {
     pub unsettled: u64,
     /// Whether only a client's simultaneous connections must use one server. Set for runs in which
     /// sticks without connections may be evicted or moved.
-    checks_only_open_connections: bool,
+    pub checks_only_open_connections: bool,
+    expiration_ms: u64,
 }
 
 impl History {
-    pub fn new(checks_only_open_connections: bool) -> History {
+    pub fn new(expiration_ms: u64, checks_only_open_connections: bool) -> History {
         History {
             checks_only_open_connections,
+            expiration_ms,
             ..History::default()
         }
     }
@@ -105,15 +131,6 @@ impl History {
     pub fn ended(&mut self, visit: usize, at: u64) {
         let visit = &mut self.visits[visit];
         visit.ended.get_or_insert(at.max(visit.began));
-    }
-
-    /// Records that, at the time `at`, some node has `server` disabled or not configured.
-    pub fn disabled(&mut self, server: Server, at: u64) {
-        let times = self.disabled.entry(server).or_default();
-        match times.last_mut() {
-            Some((_, to)) if at <= *to + STEP_MS => *to = at,
-            _ => times.push((at, at)),
-        }
     }
 
     /// Records a period in which a node is cut off, paused or down. Client activity that the node
@@ -151,11 +168,15 @@ impl History {
         let mut found = Vec::from_iter(self.failure.clone());
         for (key, visits) in by_key {
             for (at, first) in visits.iter().enumerate() {
-                let valid_until = self.valid_until(first);
+                let valid_until = self.valid_until(first, self.checks_only_open_connections);
+                let open_until = self.valid_until(first, true);
                 let later = visits[at + 1..].iter();
                 for second in later.take_while(|second| second.began < valid_until) {
-                    let excused = self.may_be_unusable(first.server, first.began, second.began);
-                    if second.server != first.server && !excused {
+                    let is_excused = || {
+                        self.disabled.lie_between(first, second)
+                            || (second.began >= open_until && self.dead.lie_between(first, second))
+                    };
+                    if second.server != first.server && !is_excused() {
                         found.push(Violation {
                             key,
                             at: second.began,
@@ -171,35 +192,29 @@ impl History {
     /// Returns the time until which the stick of `visit` is certainly valid. A node uses a stick
     /// only while it has half of `expiration` left, so that much is certain even if the node's
     /// activity reports were lost.
-    fn valid_until(&self, visit: &Visit) -> u64 {
+    fn valid_until(&self, visit: &Visit, only_while_open: bool) -> u64 {
         let ended = match visit.ended {
             Some(ended) => ended,
-            None if self.checks_only_open_connections => u64::MAX - EXPIRATION_MS,
+            None if only_while_open => u64::MAX - self.expiration_ms,
             None => return u64::MAX,
         };
+        let reported_within_ms = self.expiration_ms / 6 + REPORT_DELAY_MS;
         let losses = self.losses.iter().filter(|&&(node, from, to)| {
-            node == visit.node && from <= ended + REPORTED_WITHIN_MS && visit.began <= to
+            node == visit.node && from <= ended + reported_within_ms && visit.began <= to
         });
-        if self.checks_only_open_connections {
+        if only_while_open {
             // Treat the connection as ended when its node was cut off or went down, because the
             // cluster then loses track of it.
             let lost = losses.map(|&(_, from, _)| from).min();
             return lost.map_or(ended, |lost| lost.min(ended));
         }
         let reported_until = losses
-            .map(|&(_, from, _)| from.saturating_sub(REPORTED_WITHIN_MS))
+            .map(|&(_, from, _)| from.saturating_sub(reported_within_ms))
             .min();
         match reported_until {
-            None => ended + EXPIRATION_MS,
-            Some(reported) if reported >= visit.began => reported.min(ended) + EXPIRATION_MS,
-            Some(_) => visit.began + EXPIRATION_MS / 2,
+            None => ended + self.expiration_ms,
+            Some(reported) if reported >= visit.began => reported.min(ended) + self.expiration_ms,
+            Some(_) => visit.began + self.expiration_ms / 2,
         }
-    }
-
-    /// Returns whether `server` may have been disabled or missing on some node at any time between
-    /// `from` and `to`.
-    fn may_be_unusable(&self, server: Server, from: u64, to: u64) -> bool {
-        let mut times = self.disabled.get(&server).into_iter().flatten();
-        times.any(|&(since, until)| since <= to && until + ENABLED_WITHIN_MS >= from)
     }
 }

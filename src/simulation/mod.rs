@@ -22,6 +22,7 @@ mod votes; // the Raft log of the health-check votes
 pub(crate) mod world; // the simulated cluster: Raft log, leader and time
 
 // The following modules contain the tests.
+mod lone_nodes; // lossy links, slow disks, commands and failovers behind a virtual IP
 mod old_holds; // the holds of a node that serves alone because its link flaps
 mod orders; // drain and disable orders survive changes of the configuration files
 mod outages; // random runs in which nodes serve without a leader

@@ -66,6 +66,11 @@ pub enum Mutation {
     ForgetsStalls,
     /// The node makes known clients wait without a lease, even with `no_quorum = "assign"`.
     DelaysKnownClients,
+    /// A lone node treats the sticks that it has received as its own, and sends them back. An import
+    /// keeps a stick's age, so that those copies look newer.
+    TrustsCopies,
+    /// A lone node sends its sticks to its peers only while a disk is slow.
+    SharesOnlyForDisks,
 }
 
 impl Mutation {
@@ -73,7 +78,7 @@ impl Mutation {
     /// left out, because it breaks no promise that the history checks; a flood test in `unanswered`
     /// detects that bug. [`Mutation::TrustsLateReplica`] is left out because random runs rarely
     /// detect it; a test in `races` does.
-    pub const IN_RANDOM_WORLDS: [Mutation; 25] = [
+    pub const IN_RANDOM_WORLDS: [Mutation; 27] = [
         Mutation::HitsWithoutLease,
         Mutation::HitsProvisional,
         Mutation::HitsWhileMoving,
@@ -99,6 +104,8 @@ impl Mutation {
         Mutation::FollowsOutdatedVotes,
         Mutation::ForgetsStalls,
         Mutation::DelaysKnownClients,
+        Mutation::TrustsCopies,
+        Mutation::SharesOnlyForDisks,
     ];
 }
 

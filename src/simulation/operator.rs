@@ -269,7 +269,10 @@ impl World {
         }
         for (server, usable_on) in Server::all().zip(usable_on) {
             if usable_on < proxies.clone().count() {
-                self.history.disabled(server, self.now);
+                self.history.disabled.note(server, self.now);
+            }
+            if self.now < self.outages[usize::from(server.0)].until {
+                self.history.dead.note(server, self.now);
             }
         }
     }

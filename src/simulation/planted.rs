@@ -2,6 +2,7 @@
 
 use tcpffee_test_support::scaled;
 
+use super::lone_nodes::after_lone_storm;
 use super::mutation::{self, Mutation};
 use super::outages::{ALL_KINDS, after_outages, fill_disk};
 use super::slowness::{Trouble, after_trouble};
@@ -35,6 +36,7 @@ fn world_for(fault: Mutation, seed: u64) -> World {
         DisablesWithoutVotes => after_failures(seed, false, &[verdicts::fail_for_one_node]),
         ForgetsStalls => after_trouble(seed, 2, Trouble::SlowDisk),
         DelaysKnownClients => after_trouble(seed, 2, Trouble::FlappingLink),
+        TrustsCopies | SharesOnlyForDisks => after_lone_storm(seed),
         _ => after_storm(seed, STORMY),
     }
 }

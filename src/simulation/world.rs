@@ -26,7 +26,7 @@ use super::votes::{Blocked, VoteGroup};
 use crate::cluster::sync::Leadership;
 use crate::stick_table::replicated::ops::{Batch, Op, VERSION};
 
-/// The `expiration` setting of the simulated nodes: how long a stick lives after its last activity.
+/// The usual `expiration` of the simulated nodes: how long a stick lives after its last activity.
 pub const EXPIRATION_MS: u64 = 3_000;
 pub const HIT_LEASE_MS: u64 = 1_500;
 /// The longest time that a lease can last when measured on another node's clock, allowing for clock
@@ -154,10 +154,12 @@ impl World {
             now,
             rng: Rng::new(seed),
             history: History::new(
+                odds.expiration * 1_000,
                 odds.room > 0
                     || odds.dies > 0
                     || odds.hangs_up
-                    || odds.expiration * 1_000 != EXPIRATION_MS,
+                    || odds.has_backups
+                    || odds.is_for_everybody,
             ),
             odds,
             hosts: (0..nodes).map(host).collect(),

@@ -6,13 +6,15 @@ use std::sync::Arc;
 
 use tcpffee_raft::ids::{Index, NodeId};
 
+use super::capability::Capability;
 use super::ops::{
     Discovered, GroupName, HealthStatus, Logged, LoggedOrder, MemberConfig, StickTableFull,
 };
 use crate::config::{BackupRank, GroupId, ServiceId};
 use crate::groups::saved_groups::Label;
 use crate::groups::{Status, StickId};
-use crate::stick_table::{Expirations, ServiceExpirations};
+use crate::stick_table::{ClientIp, Expirations, Lifetime, ServiceExpirations};
+use crate::util::clock::in_ms;
 
 /// The maximum length of [`Agreed::fences`], the list of changes that wait until all nodes have
 /// applied them. Further changes are listed once the earlier ones are confirmed.
@@ -63,6 +65,14 @@ impl Agreed {
             .service_expirations
             .get(&service)
             .unwrap_or(&self.expiration_ms)
+    }
+
+    /// Returns how long a stick of this client lives after its last activity, in this command version.
+    pub(super) fn lifetime_ms(&self, ip: ClientIp, version: u16) -> u64 {
+        if ip.has_endless_stick() && Capability::Services.is_in(version) {
+            return in_ms(Lifetime::Endless.duration());
+        }
+        self.expiration_ms_of(ip.service())
     }
 
     /// Returns the shortest `expiration` of all services. It determines how often nodes report

@@ -167,7 +167,7 @@ impl Replica {
         self.look_at(key, |entry| entry.state)
     }
 
-    fn look_at<T>(&self, key: KeyRef<'_>, look: impl FnOnce(&Entry) -> T) -> Option<T> {
+    pub(super) fn look_at<T>(&self, key: KeyRef<'_>, look: impl FnOnce(&Entry) -> T) -> Option<T> {
         let ip_hash = self.hasher.ip(key.ip);
         let shard = self.lock(shard_of(ip_hash));
         let slot = shard.store().find(ip_hash, key)?;

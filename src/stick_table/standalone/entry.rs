@@ -58,7 +58,7 @@ pub(in crate::stick_table) struct Entry {
     pub visits: Visits,
 }
 
-/// Two flags of an [`Entry`], in one byte.
+/// The flags of an [`Entry`], in one byte.
 #[derive(Clone, Copy, Debug, Default)]
 pub(in crate::stick_table) struct Flags(u8);
 
@@ -68,6 +68,8 @@ impl Flags {
     pub const QUEUED: u8 = 1;
     /// The balancer has chosen the stick's group, and no connection has ended there except by a hang-up.
     pub const UNPROVEN: u8 = 2;
+    /// The stick came from another node of a cluster, and this node has not used or changed it since.
+    pub const COPY: u8 = 4;
 
     pub fn has(self, flag: u8) -> bool {
         self.0 & flag != 0

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use std::ops::ControlFlow;
 
 use super::Table;
-use super::entry::EntryState;
+use super::entry::{EntryState, Flags};
 use super::shard::Shard;
 use crate::groups::StickId;
 use crate::stick_table::listing::{Shard as _, Sharded};
@@ -25,6 +25,7 @@ pub(crate) struct Use {
     pub has_expired: bool,
     /// Whether no connection has been established with the stick, so that it may still move.
     pub is_provisional: bool,
+    pub is_copy: bool,
 }
 
 impl Table {
@@ -43,6 +44,16 @@ impl Table {
             let now = shard.advance(now);
             shard.restore(ip_hash, key, group, visits, now);
             self.count_entry(group, visits);
+        }
+    }
+
+    /// Marks the client's stick as a copy of another node's stick, unless a connection is open.
+    pub(in crate::stick_table) fn mark_as_copy(&self, key: KeyRef<'_>) {
+        let ip_hash = self.hasher.ip(key.ip);
+        let mut shard = self.lock(shard_of(ip_hash));
+        if let Some(slot) = shard.store.find(ip_hash, key) {
+            let entry = &mut shard.store[slot];
+            entry.flags.set(Flags::COPY, entry.open == 0);
         }
     }
 
@@ -149,5 +160,6 @@ fn use_at(shard: &Shard, slot: u32, now: Millis) -> Use {
         },
         has_expired: !entry.is_valid(now, &shard.expirations),
         is_provisional: entry.state != EntryState::Active,
+        is_copy: entry.flags.has(Flags::COPY),
     }
 }

@@ -432,6 +432,7 @@ impl Shard {
     }
 
     fn note_change(&mut self, slot: u32) {
+        self.store[slot].flags.set(Flags::COPY, false);
         if let Some(changed) = &mut self.changed {
             changed.insert(self.store[slot].key().to_key());
         }

@@ -235,3 +235,23 @@ fn active_clients_keep_their_servers_on_both_nodes_however_long_a_disk_is_slow()
         assert_eq!(cluster.group_of(*key, 2), *group);
     }
 }
+
+#[test]
+#[ignore = "takes long, needs root"]
+fn lone_nodes_with_good_disks_share_their_sticks() {
+    let config = assigning(&PAIR)
+        .set("expiration", 8)
+        .set("no_quorum_after", 1);
+    let (mut cluster, _disks) = start(&PAIR, config);
+    // Block only the port of the stick table's log, so that notes still pass.
+    cluster.network.drop_packets(2, "tcp dport 2342");
+    for node in PAIR {
+        await_page(&cluster, node, "raft", r#""quorum_lost":true"#);
+    }
+    let _open = cluster.open(1, 1);
+    let client = crate::support::cluster::network::client(1).to_string();
+    let is_copied = || order(&cluster, 2, &["sticks", "export"]).contains(&client);
+    eventually("node 2 has a copy", is_copied);
+    order(&cluster, 1, &["sticks", "remove", &client]);
+    eventually("node 2 drops the copy", || !is_copied());
+}

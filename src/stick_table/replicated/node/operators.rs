@@ -106,7 +106,7 @@ impl Operators {
     /// the operator.
     pub fn remove(&self, key: Key) -> Result<(), String> {
         if self.cx.phase.get().is_alone() {
-            self.fallback.remove_alone(&key);
+            self.fallback.remove_alone(key.as_ref());
             return Ok(());
         }
         if self.fallback.unclaimed(Client::Key(key.as_ref())).is_some() {
@@ -205,12 +205,7 @@ impl Operators {
         sticks: &[ImportedStick],
     ) -> Result<Vec<Result<(), NotImported>>, &'static str> {
         let phase = || self.cx.phase.get();
-        if !wait_until(OPERATOR_TIMEOUT, || {
-            matches!(phase(), Phase::Joined | Phase::Alone | Phase::Refusing)
-        }) {
-            return Err("this node has not joined its cluster yet; `tcpffee status` says why");
-        }
-        if phase() == Phase::Alone {
+        if self.await_settled_phase()? == Phase::Alone {
             let import = |stick| {
                 phase()
                     .is_alone()
@@ -252,27 +247,27 @@ impl Operators {
         }
     }
 
-    /// Takes the sticks of another node that serves alone. A stick stays as it is if the cluster
-    /// has agreed on it, or if this lone node has removed it or used it more recently.
-    pub fn take_sticks(&self, mut sticks: Vec<ImportedStick>) -> Result<(), &'static str> {
-        let (table, now) = (self.fallback.table(), self.cx.runtime.running_time());
-        let (is_alone, expirations) = (self.cx.phase.get().is_alone(), table.expirations());
-        sticks.retain(|stick| {
-            let key = stick.key.as_ref();
-            let idle_ms = expirations
-                .ms_of(key.ip.service())
-                .saturating_sub(stick.left_ms);
-            if is_alone {
-                !self.fallback.was_removed(&stick.key)
-                    && table.use_of(key, now).is_none_or(|own| {
-                        stick.left_ms > 0
-                            && now.since(own.active_at) > Duration::from_millis(idle_ms)
-                    })
-            } else {
-                self.cx.replica.stick(key).is_none()
+    fn await_settled_phase(&self) -> Result<Phase, &'static str> {
+        let phase = || self.cx.phase.get();
+        let is_settled = || matches!(phase(), Phase::Joined | Phase::Alone | Phase::Refusing);
+        let phase = wait_until(OPERATOR_TIMEOUT, is_settled).then(phase);
+        phase.ok_or("this node has not joined its cluster yet; `tcpffee status` says why")
+    }
+
+    /// Takes the sticks of another node that serves alone. If this node is not alone itself, returns
+    /// the operations that add the sticks to the log. Those operations change no client's group.
+    pub fn take_sticks(&self, sticks: Vec<ImportedStick>) -> Result<Vec<Op>, &'static str> {
+        self.await_settled_phase()?;
+        let can_import = Capability::Imports.is_in(self.cx.replica.version());
+        let (mut ops, is_repeated) = (Vec::new(), true);
+        for stick in sticks {
+            if self.cx.phase.get().is_alone() {
+                self.fallback.take_copy(&stick);
+            } else if can_import && self.fallback.extends_log(&stick) {
+                ops.push(Op::Import { stick, is_repeated });
             }
-        });
-        self.import(&sticks).map(drop)
+        }
+        Ok(ops)
     }
 
     /// Returns the operations that move a client from group `from` to group `to`, if the client has
@@ -379,8 +374,8 @@ impl Operators {
 
     /// Proposes the operations in as few batches as possible, and blocks until it has the outcome
     /// of each.
-    fn outcomes(&self, mut ops: Vec<Op>) -> Result<Vec<Outcome>, &'static str> {
-        if self.cx.phase_now().has_lost_quorum() {
+    pub fn outcomes(&self, mut ops: Vec<Op>) -> Result<Vec<Outcome>, &'static str> {
+        if !ops.is_empty() && self.cx.phase_now().has_lost_quorum() {
             return Err("no leader of the cluster answers");
         }
         let mut batches = Vec::new();

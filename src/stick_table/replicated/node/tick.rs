@@ -57,7 +57,7 @@ pub struct TickState {
     /// Tracks this node's latest batch of answers to operators' questions, so that only one is in
     /// flight.
     answers: Sending,
-    /// Tracks a lone node's latest changes of its old holds, so that only one batch is in flight.
+    /// Tracks the latest changes of a lone node's old holds, or its removals, so that only one batch is in flight.
     old_holds: Sending,
     /// The position in the replica at which a lone node continues to review its old holds.
     old_holds_from: Cursor,
@@ -102,10 +102,13 @@ impl Node {
         // after the rejoin's `Op::Unregister` would never be released.
         if state.old_holds.is_applied(self) {
             self.claims.claim_some(&mut state.claims);
-            if self.phase() == Phase::Alone && is_stated && cx.has_lease() {
-                let ops = self.fallback.review_holds(&mut state.old_holds_from);
-                state.old_holds.send(self, ops);
-            }
+            let ops = match self.phase() {
+                _ if !is_stated || !cx.has_lease() => Vec::new(),
+                Phase::Alone => self.fallback.review_holds(&mut state.old_holds_from),
+                Phase::Claiming | Phase::Joined => self.fallback.due_removals(),
+                _ => Vec::new(),
+            };
+            state.old_holds.send(self, ops);
         }
         let interval = self.report_interval_ms();
         state.was_stated |= is_stated;

@@ -3,8 +3,6 @@
 //! [`TableState::assign`] finds or creates a client's stick. Most other operations name the version
 //! of an existing stick, and do nothing if the stick has another version by now.
 
-use std::time::Duration;
-
 use std::sync::Arc;
 
 use tcpffee_raft::ids::{Index, LogTime};
@@ -19,8 +17,7 @@ use crate::stick_table::replicated::entry::{Entry, EntryState, after, pause_befo
 use crate::stick_table::replicated::ops::{AssignedEntry, ClientKey, Outcome, StickTableFull};
 use crate::stick_table::replicated::shard::Shard;
 use crate::stick_table::store::shard_of;
-use crate::stick_table::{ClientIp, Key, KeyRef, Lifetime, Visits};
-use crate::util::clock::in_ms;
+use crate::stick_table::{ClientIp, Key, KeyRef, Visits};
 
 /// Whether a client must keep its existing stick, may get another group, or has to wait.
 enum Standing {
@@ -220,13 +217,7 @@ impl TableState {
 
     /// Returns how long a stick of this client lives after its last activity.
     pub(super) fn lifetime_ms(&self, ip: ClientIp) -> u64 {
-        let expiration_ms = self.agreed().expiration_ms_of(ip.service());
-        match ip.lifetime(Duration::from_millis(expiration_ms)) {
-            endless @ Lifetime::Endless if Capability::Services.is_in(self.rules) => {
-                in_ms(endless.duration())
-            }
-            _ => expiration_ms,
-        }
+        self.agreed().lifetime_ms(ip, self.rules)
     }
 
     /// Makes room for one more stick of `service`, or returns the outcome with which the request

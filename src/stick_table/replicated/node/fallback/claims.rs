@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex};
 
 use tcpffee_raft::ids::{Index, LogTime};
 
+use super::copies::COPY_DELAY_MS;
 use super::{Absence, Contact, Fallback, PER_TICK};
 use crate::groups::StickId;
 use crate::logging::RateLimit;
@@ -178,13 +179,23 @@ impl Claims {
         if !self.claims_out.locked().insert(used.key.clone()) {
             return;
         }
-        if self.fallback.had_majority() {
-            let since = self.fallback.majority_since(&used.key, absence);
-            self.push_claim(used, absence.serial, Some(since));
-        } else {
-            let first_unseen = self.fallback.first_unseen(&used.key, absence);
-            self.push_claim(used, first_unseen, None);
-        }
+        let (fallback, key) = (&self.fallback, &used.key);
+        let since = fallback
+            .had_majority()
+            .then(|| fallback.majority_since(key, absence));
+        // If this node has moved the client, a new stick in the log may be a copy from before the move.
+        let is_moved = !used.is_copy && fallback.change_of(key).is_some();
+        let logged = self.cx.replica.stick(key.as_ref());
+        let is_logged = logged.is_some_and(|it| it.group == used.group);
+        let first_unseen = match since {
+            Some(_) if is_moved => u64::MAX,
+            Some(_) => absence.serial,
+            // The copy's sender may have renewed the log's stick since, and the claim must not shorten it.
+            None if used.is_copy && is_logged && fallback.others_use_log() => 0,
+            None if is_moved && fallback.has_unknown_age(key) => fallback.state().stalled_serial,
+            None => fallback.first_unseen(key, absence),
+        };
+        self.push_claim(used, first_unseen, since);
     }
 
     /// Queues an [`Op::Claim`], which adds a client from the fallback table to the log. The
@@ -194,10 +205,13 @@ impl Claims {
         let (state, now) = (self.fallback.state(), self.cx.runtime.running_time());
         let is_known = state.crashed_at.is_none_or(|at| used.active_at > at);
         let mut idle_ms = in_ms(now.since(used.active_at));
-        if self.fallback.uses_entry_of(&used.key) {
+        let expiration_ms = self.expiration_ms_of(&used.key);
+        if used.is_copy {
+            idle_ms += COPY_DELAY_MS.min(expiration_ms.saturating_sub(idle_ms) / 4);
+        }
+        if self.records.has_entry(used.key.as_ref(), |_| true) {
             // Give the stick at least a quarter of `expiration`. A connect may succeed before the
             // log answers, and the stick must live until that connection is reported.
-            let expiration_ms = self.expiration_ms_of(&used.key);
             idle_ms = idle_ms.min(expiration_ms - expiration_ms / 4);
         }
         let claim = Claim {
@@ -350,7 +364,7 @@ impl Claims {
     }
 
     /// Scans part of the replica, starting at `from`, and reports to the log the sticks that
-    /// expired or were removed on this node while it had no leader. Returns the position to
+    /// expired on this node while it had no leader. Returns the position to
     /// continue at, or `None` when done.
     fn expire_some(&self, from: Cursor, absence: Absence, contact: Contact) -> Option<Cursor> {
         if contact.had_majority {
@@ -370,23 +384,18 @@ impl Claims {
         for (key, serial, expires) in old {
             let (_, shard) = self.records.lock_shard(key.as_ref());
             // A key in `replaced` had its stick copied to the fallback table, where the stick has
-            // since expired or been removed. Use `Remove` only if an operator removed it. Otherwise
-            // use `Expire`, which keeps the stick if the client has just returned.
-            let is_replaced = shard.replaced.contains(&key);
+            // since expired or been removed. `Expire` keeps the stick if the client has just returned.
+            let has_ended = shard.replaced.contains(&key) || absence.has_ended(key.ip, &own);
             let lapsed_at = contact.log_time.0 + agreed.expiration_ms_of(key.ip.service());
-            let op = if is_replaced && shard.removed.contains(&key) {
-                Op::Remove { key }
-            } else if (is_replaced || absence.has_ended(key.ip, &own)) && expires.0 <= lapsed_at {
-                Op::Expire {
+            if has_ended && expires.0 <= lapsed_at {
+                let op = Op::Expire {
                     key,
                     serial,
                     expires,
-                }
-            } else {
-                continue;
-            };
-            let purpose = Purpose::Notice;
-            self.proposer.push(QueuedOp { op, purpose });
+                };
+                let purpose = Purpose::Notice;
+                self.proposer.push(QueuedOp { op, purpose });
+            }
         }
         next
     }

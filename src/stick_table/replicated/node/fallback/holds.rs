@@ -5,7 +5,8 @@
 //! protects sticks that the node still uses, but it would keep clients at a dead server.
 //!
 //! The node therefore releases a hold without a connection if health checks have taken the group
-//! out. The server may still work or come back, so from then on the node reports the stick's use.
+//! out, or the node has moved or removed the client. The server may still work or come back, so from
+//! then on the node reports the stick's use.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -16,9 +17,10 @@ use super::{Absence, Fallback};
 use crate::stick_table::replicated::entry::{Entry, after};
 use crate::stick_table::replicated::node::leader_duties::REGISTRATION_TIMEOUT;
 use crate::stick_table::replicated::node::proposals::batch_length;
+use crate::stick_table::replicated::node::records::LocalEntry;
 use crate::stick_table::replicated::ops::Op;
 use crate::stick_table::store::StoredEntry;
-use crate::stick_table::{Cursor, Key};
+use crate::stick_table::{ClientIp, Cursor, Key};
 use crate::util::clock::in_ms;
 use crate::util::locks::Lock;
 
@@ -54,20 +56,23 @@ impl Fallback {
     }
 
     /// Returns the log time after which any activity in the client's stick is a majority's. Earlier
-    /// activity may be this node's own, or the end of its hold.
+    /// activity may be this node's own, a copy of it, or the end of its hold.
     pub(super) fn majority_since(&self, key: &Key, absence: Absence) -> LogTime {
         let released = self.released.locked().get(key).copied();
-        released.unwrap_or(LogTime(absence.log_time_ms + in_ms(HOLDS_END_WITHIN)))
+        let since = released.unwrap_or(LogTime(absence.log_time_ms + in_ms(HOLDS_END_WITHIN)));
+        self.change_of(key).map_or(since, |it| it.max(since))
     }
 
     /// Returns the operation that is due for a stick that this node holds, or has released.
     fn review(&self, stick: &Entry, is_held: bool) -> Option<Op> {
         let (key, version) = (stick.key().to_key(), stick.version);
-        if self.has_connection(stick) {
+        let is_open = |it: &LocalEntry| it.group == stick.group && it.open > 0;
+        if self.records.has_entry(stick.key(), is_open) {
             return (!is_held).then_some(Op::Hold { key, version });
         }
         if is_held {
-            if !self.cx.replica.peek_agreed().is_out_by_checks(stick.group) {
+            let is_out = self.cx.replica.peek_agreed().is_out_by_checks(stick.group);
+            if !is_out && self.change_of(&key).is_none() {
                 return None;
             }
             self.note_extension(stick);
@@ -86,13 +91,6 @@ impl Fallback {
         })
     }
 
-    fn has_connection(&self, stick: &Entry) -> bool {
-        self.records.find(stick.key()).is_some_and(|(shard, slot)| {
-            let entry = shard.entry(slot);
-            entry.is_some_and(|it| it.group == stick.group && it.open > 0)
-        })
-    }
-
     /// Returns when the client last used the stick's group on this node, if that would extend the
     /// stick. Returns `None` in the first half of the stick's life, so that renewals are rare.
     fn unreported_activity(&self, stick: &Entry) -> Option<LogTime> {
@@ -100,7 +98,7 @@ impl Fallback {
         let own = self.table.use_of(stick.key(), now);
         let own = own.filter(|it| it.group == stick.group && !it.is_provisional)?;
         let activity = LogTime(latest.0.saturating_sub(in_ms(now.since(own.active_at))));
-        let lifetime_ms = self.lifetime_ms(stick);
+        let lifetime_ms = self.lifetime_ms(stick.ip);
         let is_due = stick.expires < after(latest, lifetime_ms / 2);
         (is_due && stick.expires < after(activity, lifetime_ms)).then_some(activity)
     }
@@ -113,15 +111,14 @@ impl Fallback {
         };
         let key = stick.key().to_key();
         let mut since = self.majority_since(&key, absence);
-        if stick.expires <= after(since, self.lifetime_ms(stick)) {
+        if stick.expires <= after(since, self.lifetime_ms(stick.ip)) {
             since = since.max(self.cx.latest_time());
         }
         self.released.locked().insert(key, since);
     }
 
-    fn lifetime_ms(&self, stick: &Entry) -> u64 {
-        let agreed = self.cx.replica.peek_agreed();
-        let expiration = Duration::from_millis(agreed.expiration_ms_of(stick.ip.service()));
-        in_ms(stick.ip.lifetime(expiration).duration())
+    pub(super) fn lifetime_ms(&self, ip: ClientIp) -> u64 {
+        let replica = &self.cx.replica;
+        replica.peek_agreed().lifetime_ms(ip, replica.version())
     }
 }

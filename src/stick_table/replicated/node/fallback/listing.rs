@@ -163,7 +163,9 @@ impl Fallback {
         let left = self.replica_left(self.table.expirations().of(entry.key.ip.service()));
         let left = entry.key.ip.lifetime(left).duration();
         let (_, shard) = self.records.lock_shard(entry.key.as_ref());
-        let is_current = !left.is_zero() && !shard.replaced.contains(&entry.key);
+        let is_current = !left.is_zero()
+            && (!shard.replaced.contains(&entry.key)
+                || self.is_renewed_by_others(entry.key.as_ref()));
         is_current.then_some(EntryView {
             expires_in: Some(left),
             connections: 0,

@@ -9,15 +9,17 @@
 //!
 //! Log time does not advance without a leader, so the replica's sticks would never expire. Instead
 //! they stay valid for one `expiration`, like the sticks of a saved table after a crash. After that
-//! they have *lapsed*. Each service lapses after its own `expiration`.
+//! they have *lapsed*. Each service lapses after its own `expiration`. That time does not count
+//! while the replica follows a log in which other nodes renew the sticks.
 
 mod claims; // adds the fallback table's clients to the log when a leader is back
+mod copies; // exchanges sticks with other nodes, and keeps old copies from undoing changes
 mod holds; // releases old holds that keep clients at a dead server
 mod listing; // lists the replica and the fallback table as one table
 mod routing; // routes and tracks connections by the fallback table
 mod unapplied; // finds new clients in log entries that are not applied yet
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::ops::ControlFlow;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -37,7 +39,7 @@ use crate::stick_table::replicated::entry::Entry;
 use crate::stick_table::standalone::restore::RestoredEntry;
 use crate::stick_table::store::{SLOTS_PER_LOCK, StoredEntry};
 use crate::stick_table::{
-    Client, ClientIp, Cursor, Expirations, ImportedStick, Key, KeyRef, Settings, Table, Visits,
+    Client, ClientIp, Cursor, Expirations, Key, KeyRef, Settings, Table, Visits,
 };
 use crate::util::clock::{Millis, in_ms};
 use crate::util::locks::Lock;
@@ -101,6 +103,11 @@ pub(crate) struct Fallback {
     /// lost the leader.
     unapplied: Mutex<HashMap<Key, unapplied::ExpectedEntry>>,
     released: Mutex<holds::Released>,
+    /// The clients that this lone node has moved or removed. Each has the latest activity that a copy
+    /// from before that change can show in the log.
+    changes: Mutex<HashMap<Key, LogTime>>,
+    /// The removals that the log or another node may still lack, each with its former group and its time.
+    removals: Mutex<HashMap<Key, (StickId, Millis)>>,
     state: Mutex<State>,
 }
 
@@ -117,6 +124,11 @@ struct State {
     applied: Index,
     /// Whether the log ran during the absence, but too slowly for any node to serve from it.
     was_log_slow: bool,
+    /// The replica's next serial at the last stall of the log. Log time may have stopped then, so sticks
+    /// with a lower serial can be much older than they look.
+    stalled_serial: u64,
+    /// When this lone node last followed a log from which other nodes served, or else `since`.
+    followed_at: Millis,
     contact: Option<Contact>,
 }
 
@@ -169,9 +181,8 @@ impl Fallback {
             absence,
             since: now,
             crashed_at: (!was_clean).then_some(now),
-            applied: Index(0),
-            was_log_slow: false,
-            contact: None,
+            followed_at: now,
+            ..State::default()
         };
         if absence.is_some() {
             self.cx.phase.set(Phase::Resuming);
@@ -193,23 +204,6 @@ impl Fallback {
     /// all the clients from that period yet. Otherwise returns `None`.
     pub fn absence(&self) -> Option<Absence> {
         self.state().absence
-    }
-
-    /// Returns up to `limit` sticks of the fallback table, and the position to continue at.
-    pub fn own_sticks(&self, from: Cursor, limit: usize) -> (Vec<ImportedStick>, Option<Cursor>) {
-        let (now, expirations) = (self.cx.runtime.running_time(), self.table.expirations());
-        let (uses, next) = self.table.uses(from, limit, now);
-        let sticks = uses
-            .into_iter()
-            .filter(|it| !it.has_expired && !it.is_provisional)
-            .map(|it| ImportedStick {
-                left_ms: expirations
-                    .ms_of(it.key.ip.service())
-                    .saturating_sub(in_ms(now.since(it.active_at))),
-                key: it.key,
-                group: it.group,
-            });
-        (sticks.collect(), next)
     }
 
     /// Returns whether clients that this node served without a leader still have to be added to the
@@ -237,6 +231,8 @@ impl Fallback {
             outdated_upto: AtomicU64::new(0),
             unapplied: Mutex::default(),
             released: Mutex::default(),
+            changes: Mutex::default(),
+            removals: Mutex::default(),
             state: Mutex::default(),
         }
     }
@@ -272,18 +268,14 @@ impl Fallback {
     pub(super) fn forget_contact(&self, commits_slowly: bool) {
         let mut state = self.state.locked();
         state.contact = None;
+        if self.cx.speed().is_late {
+            state.stalled_serial = self.cx.replica.next_serial();
+        }
         state.was_log_slow |= commits_slowly;
     }
 
     pub(super) fn has_had_contact(&self) -> bool {
         self.state().contact.is_some()
-    }
-
-    /// Returns whether a connection on this node uses the client's stick, or did so recently enough
-    /// that the node still has a local record of it.
-    fn uses_entry_of(&self, key: &Key) -> bool {
-        let record = self.records.find(key.as_ref());
-        record.is_some_and(|(shard, slot)| shard.entry(slot).is_some())
     }
 
     fn had_majority(&self) -> bool {
@@ -329,8 +321,8 @@ impl Fallback {
             let mut state = self.state.locked();
             let serial = replica.next_serial();
             state.absence.take_if(|it| *it == Absence::UNKNOWN);
-            (state.since, state.contact) = (now, None);
-            state.was_log_slow = false;
+            (state.since, state.followed_at, state.contact) = (now, now, None);
+            (state.was_log_slow, state.stalled_serial) = (false, serial);
             if state.absence.is_none() || state.applied == Index(0) {
                 state.applied = replica.applied();
             }
@@ -367,7 +359,11 @@ impl Fallback {
     pub(super) fn lapse_if_due(&self) {
         let expirations = self.table.expirations();
         let mut state = self.state.locked();
-        let alone_ms = in_ms(self.cx.runtime.running_time().since(state.since));
+        let now = self.cx.runtime.running_time();
+        if self.others_use_log() {
+            state.followed_at = now;
+        }
+        let alone_ms = in_ms(now.since(state.followed_at));
         let Some(absence) = &mut state.absence else {
             return;
         };
@@ -383,6 +379,17 @@ impl Fallback {
         }
     }
 
+    /// Returns whether the replica is up to date, and shows another node that serves from the log.
+    fn others_use_log(&self) -> bool {
+        let roles = self.cx.replica.roles();
+        let mut others = roles
+            .registered
+            .iter()
+            .filter(|&&it| it != self.cx.identity.node);
+        self.cx.has_lease()
+            && others.any(|it| !roles.claiming.contains(it) && !roles.witnesses.contains(it))
+    }
+
     /// Prepares for routing by the log again. If no majority ran while this node had no leader, the
     /// log's group statuses are older than the node's own. They are then marked as outdated, so
     /// that they close no open connections.
@@ -391,6 +398,7 @@ impl Fallback {
             let index = self.cx.replica.peek_agreed().index;
             self.outdated_upto.store(index.0, Ordering::Release);
         }
+        drop(self.pruned_removals());
     }
 
     /// Clears the state from serving without a leader. Call this once the log has all clients of
@@ -398,6 +406,7 @@ impl Fallback {
     fn end_absence(&self) {
         *self.unapplied.locked() = HashMap::new();
         *self.released.locked() = HashMap::new();
+        *self.changes.locked() = HashMap::new();
         self.forget_replaced();
         let mut state = self.state.locked();
         (state.absence, state.crashed_at) = (None, None);
@@ -415,7 +424,7 @@ impl Fallback {
         {
             return Duration::ZERO;
         }
-        (state.since + expiration).since(self.cx.runtime.running_time())
+        (state.followed_at + expiration).since(self.cx.runtime.running_time())
     }
 
     /// Returns a predicate that tests whether a client's stick in the replica has expired while the
@@ -481,17 +490,19 @@ impl Fallback {
         next
     }
 
-    /// For every key in the fallback table, records that the replica's stick must no longer be
-    /// used.
+    /// For every key in the fallback table, and every removed key, records that the replica's stick
+    /// must no longer be used.
     fn replace_known_keys(&self, now: Millis) {
+        let replace = |key: Key| {
+            self.replace(&mut self.records.lock_shard(key.as_ref()).1, key.as_ref());
+        };
+        let removals = self.removals.locked().clone();
+        removals.into_keys().for_each(replace);
         let mut next = Some(Cursor::START);
         while let Some(from) = next {
             let uses;
             (uses, next) = self.table.uses(from, SLOTS_PER_LOCK, now);
-            for used in uses {
-                let key = used.key.as_ref();
-                self.replace(&mut self.records.lock_shard(key).1, key);
-            }
+            uses.into_iter().for_each(|it| replace(it.key));
         }
     }
 
@@ -500,13 +511,15 @@ impl Fallback {
     /// until now.
     fn replace(&self, shard: &mut Shard, key: KeyRef<'_>) -> Option<(StickId, Visits)> {
         let seen = self.cx.replica.stick(key)?;
-        if self.ended_clients()(key.ip) || !shard.replaced.insert(key.to_key()) {
+        if self.ended_clients()(key.ip) {
             return None;
         }
-        self.cx
-            .registry
-            .counters_of(seen.group)
-            .add_outdated_stick();
+        if shard.replaced.insert(key.to_key()) {
+            let counters = self.cx.registry.counters_of(seen.group);
+            counters.add_outdated_stick();
+        } else if !self.is_renewed_by_others(key) {
+            return None;
+        }
         // Ignore a stick that a late lookup has created since this node began to serve alone. No
         // connection has used that stick, and its node may have chosen by hash instead.
         let is_unused = seen.made_by.is_some() && seen.version > self.state().applied;
@@ -514,10 +527,18 @@ impl Fallback {
         is_valid.then_some((seen.group, self.cx.replica.visits(key)?))
     }
 
+    /// Returns whether the replica's stick applies again, because the fallback table's stick has expired
+    /// while other nodes have served from the log.
+    fn is_renewed_by_others(&self, key: KeyRef<'_>) -> bool {
+        let state = self.state();
+        state.followed_at >= state.since + self.table.expirations().of(key.ip.service()) / 2
+            && self.table.key_of(Client::Key(key)).is_none()
+            && self.change_of(&key.to_key()).is_none()
+    }
+
     fn forget_replaced(&self) {
         for shard in self.records.shards() {
-            let mut shard = shard.locked();
-            (shard.replaced, shard.removed) = Default::default();
+            shard.locked().replaced = HashSet::new();
         }
     }
 

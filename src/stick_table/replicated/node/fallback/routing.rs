@@ -14,8 +14,8 @@ use crate::stick_table::replicated::node::records::{FALLBACK, Hold, LocalEntry, 
 use crate::stick_table::replicated::node::stats::count;
 use crate::stick_table::route::{Assignment, Route, StickTable};
 use crate::stick_table::{
-    Client, EntryRef, ImportedStick, Key, KeyRef, NotImported, Refusal, RouteRequest, Silence,
-    Stale, Standing, Table, UsedEntry, Visits,
+    Client, EntryRef, ImportedStick, KeyRef, NotImported, Refusal, RouteRequest, Silence, Stale,
+    Standing, Table, UsedEntry, Visits,
 };
 use crate::util::clock::Millis;
 
@@ -173,6 +173,9 @@ impl Fallback {
         } else {
             table.cannot_serve(ask, own, tried)
         };
+        if !failed.created && matches!(route, Route::Group(it) if it.created) {
+            self.note_change(ask.client.new_key());
+        }
         let route = self.record_route(&mut shard, route);
         shard.remove_if_unused(slot);
         Some(route)
@@ -188,25 +191,6 @@ impl Fallback {
         }
     }
 
-    /// Removes a client on an operator's command while the node has no leader. The removal is
-    /// passed on to the log later.
-    pub(in super::super) fn remove_alone(&self, key: &Key) {
-        let (_, mut shard) = self.records.lock_shard(key.as_ref());
-        self.replace(&mut shard, key.as_ref());
-        shard.removed.insert(key.clone());
-        let now = self.cx.runtime.running_time();
-        self.table.remove_by_order(key.as_ref(), now);
-    }
-
-    /// Returns whether an operator has removed the client while this node had no leader.
-    pub(in super::super) fn was_removed(&self, key: &Key) -> bool {
-        self.records
-            .lock_shard(key.as_ref())
-            .1
-            .removed
-            .contains(key)
-    }
-
     /// Calls [`Table::fail_over`] on the fallback table, for a node without a leader.
     pub(in super::super) fn fail_over_alone(
         &self,
@@ -214,7 +198,7 @@ impl Fallback {
         groups: (StickId, StickId),
         is_disabled: bool,
     ) {
-        self.with_own_entry(key, |now| {
+        self.change_own_entry(key, |_, now| {
             self.table.fail_over(key, groups, is_disabled, now)
         });
     }
@@ -222,12 +206,36 @@ impl Fallback {
     /// Calls [`Table::place`] on the fallback table, for a node without a leader. Returns `false`
     /// if the client is new and the table is full.
     pub fn place_alone(&self, key: KeyRef<'_>, group: StickId) -> bool {
-        self.with_own_entry(key, |now| self.table.place(key, group, now))
+        self.change_own_entry(key, |_, now| self.table.place(key, group, now))
     }
 
-    /// Calls [`Table::import`] on the fallback table, for a node without a leader.
+    /// Calls [`Table::import`] on the fallback table, for a node without a leader. A change of group
+    /// counts as activity, as in `sticks move`, so that the stick is newer than all its copies.
     pub(in super::super) fn import_alone(&self, stick: &ImportedStick) -> Result<(), NotImported> {
-        self.with_own_entry(stick.key.as_ref(), |now| self.table.import(stick, now))
+        let (key, mut stick) = (stick.key.as_ref(), stick.clone());
+        self.change_own_entry(key, |group, now| {
+            if group.is_some_and(|it| it != stick.group) && !mutated!(TrustsCopies) {
+                stick.left_ms = u64::MAX;
+            }
+            self.table.import(&stick, now)
+        })
+    }
+
+    /// Calls `change` with the client's group and the current time, and records a change of that group.
+    pub(super) fn change_own_entry<T>(
+        &self,
+        key: KeyRef<'_>,
+        change: impl FnOnce(Option<StickId>, Millis) -> T,
+    ) -> T {
+        self.with_own_entry(key, |now| {
+            let group = || self.table.get(key, now).map(|it| it.group);
+            let before = group();
+            let result = change(before, now);
+            if before.is_some() && group() != before {
+                self.note_change(key);
+            }
+            result
+        })
     }
 
     /// Moves the client's stick and connections, if it has any, into the table that this node uses

@@ -77,7 +77,7 @@ impl Fallback {
     /// Returns whether a new stick that another node wants to move has further users: a connection
     /// on this node, or a second connection anywhere. The log refuses to move such a stick.
     fn is_used_by_several(&self, key: &Key) -> bool {
-        self.uses_entry_of(key)
+        self.records.has_entry(key.as_ref(), |_| true)
             || self.cx.replica.state_of(key.as_ref()) == Some(EntryState::Pinned)
     }
 
@@ -131,7 +131,10 @@ impl Fallback {
         for (key, (group, visits)) in assigned {
             let key = key.as_ref();
             self.replace(&mut self.records.lock_shard(key).1, key);
-            self.table.add_known(key, group, visits, now);
+            if self.table.use_of(key, now).is_none() {
+                self.table.add_known(key, group, visits, now);
+                self.table.mark_as_copy(key);
+            }
         }
     }
 }

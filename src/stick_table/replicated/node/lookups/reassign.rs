@@ -155,11 +155,7 @@ impl Lookups {
             .filter(|it| !it.removed && it.made_by.is_none())?;
         let group = ask.groups.of_stick(seen.group)?;
         let (version, at_once) = (seen.version, group.settings.service.has_shared_keys());
-        let is_open_here = || {
-            let record = self.records.find(key);
-            record.is_some_and(|(shard, slot)| shard.entry(slot).is_some_and(|it| it.open > 0))
-        };
-        let is_idle = || seen.expires != HELD && !is_open_here();
+        let is_idle = || seen.expires != HELD && !self.records.has_entry(key, |it| it.open > 0);
         let has_to_leave =
             group.settings.is_gone() && self.cx.phase.get() != Phase::Refusing && is_idle();
         if has_to_leave && candidates_for(ask.groups, ask.port, key, &[], ask.now).is_empty() {

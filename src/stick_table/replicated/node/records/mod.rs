@@ -86,6 +86,12 @@ impl Records {
         Some((shard, slot))
     }
 
+    /// Returns whether connections on this node use or have just used a stick of `key` that passes `test`.
+    pub fn has_entry(&self, key: KeyRef<'_>, test: impl FnOnce(&LocalEntry) -> bool) -> bool {
+        self.find(key)
+            .is_some_and(|(shard, slot)| shard.entry(slot).is_some_and(test))
+    }
+
     /// Finds the record of `key`, and creates it if necessary. Returns its locked shard and its
     /// position in that shard.
     pub fn find_or_insert(&self, key: KeyRef<'_>) -> (MutexGuard<'_, Shard>, u32) {
@@ -199,8 +205,6 @@ pub(super) struct Shard {
     /// The keys whose sticks in the replica are superseded: while there was no leader, the fallback
     /// table took over these keys.
     pub replaced: HashSet<Key>,
-    /// The keys whose sticks an operator removed while there was no leader.
-    pub removed: HashSet<Key>,
     next_serial: u64,
     /// The log index of this node's last `Op::Move` or `Op::GiveUp` for a stick of this shard.
     changed_at: Index,
@@ -223,7 +227,6 @@ impl Shard {
             bell: Arc::default(),
             deferred: Vec::new(),
             replaced: HashSet::new(),
-            removed: HashSet::new(),
             next_serial: SHARDS as u64 + u64::from(number),
             changed_at: Index(0),
             outdated_before: Index(0),
