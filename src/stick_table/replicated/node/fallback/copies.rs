@@ -106,6 +106,7 @@ impl Fallback {
     pub(in super::super) fn remove_alone(&self, key: KeyRef<'_>) {
         let remove = |_, now| Some((self.table.remove_by_order(key, now)?.group, now));
         if let Some(removal) = self.change_own_entry(key, remove) {
+            self.hide_in_replica(key.to_key());
             self.removals.locked().insert(key.to_key(), removal);
         }
     }

@@ -493,17 +493,24 @@ impl Fallback {
     /// For every key in the fallback table, and every removed key, records that the replica's stick
     /// must no longer be used.
     fn replace_known_keys(&self, now: Millis) {
-        let replace = |key: Key| {
-            self.replace(&mut self.records.lock_shard(key.as_ref()).1, key.as_ref());
-        };
         let removals = self.removals.locked().clone();
-        removals.into_keys().for_each(replace);
+        removals.into_keys().for_each(|it| self.hide_in_replica(it));
         let mut next = Some(Cursor::START);
         while let Some(from) = next {
             let uses;
             (uses, next) = self.table.uses(from, SLOTS_PER_LOCK, now);
-            uses.into_iter().for_each(|it| replace(it.key));
+            for used in uses {
+                let key = used.key.as_ref();
+                self.replace(&mut self.records.lock_shard(key).1, key);
+            }
         }
+    }
+
+    /// Stops using the replica's stick of a removed client, even if a copy adds that stick only later.
+    fn hide_in_replica(&self, key: Key) {
+        let (_, mut shard) = self.records.lock_shard(key.as_ref());
+        self.replace(&mut shard, key.as_ref());
+        shard.replaced.insert(key);
     }
 
     /// Records that only the fallback table may be used for `key`, and no longer the replica's
