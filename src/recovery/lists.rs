@@ -157,15 +157,20 @@ impl Lists {
         self.own = own;
     }
 
-    /// Adds a list that the previous process has saved, before any update of a peer.
+    /// Adds a list that the previous process has saved.
     pub fn add_saved(&mut self, owner: Owner, pages: Pages, age: Duration, now: Millis) {
         let mut addresses = BTreeSet::new();
         addresses.extend(records(&pages).flat_map(|it| it.own_addresses()));
-        if owner == Owner::SavedPeer {
-            addresses.retain(|&ip| !self.own.has(ip)); // these have not newly arrived
+        let is_of_peer = owner == Owner::SavedPeer;
+        addresses.retain(|ip| !(is_of_peer && ip.is_loopback()));
+        for &ip in addresses.iter().filter(|&&ip| self.own.has(ip)) {
+            // The previous process has continued the peers' UDP sessions at the addresses that it had.
+            let arrival = Arrival {
+                is_udp_done: is_of_peer,
+                ..Arrival::at(now)
+            };
+            self.arrivals.entry(ip).or_insert(arrival);
         }
-        let here = addresses.iter().filter(|&&ip| self.own.has(ip));
-        self.arrivals.extend(here.map(|&ip| (ip, Arrival::at(now))));
         self.orphans.push(List {
             owner,
             addresses,
@@ -187,10 +192,15 @@ impl Lists {
             .collect()
     }
 
-    /// Returns the pages of the peers that have recently sent an update.
+    /// Returns the pages of the peers that have recently sent an update, and those that await their resets.
     pub fn pages_of_peers(&self, now: Millis) -> Vec<Page> {
-        let recent = self.peers.values().filter(|it| now < it.updated + NEW_FOR);
-        recent.flat_map(|it| it.pages.values().cloned()).collect()
+        let waits = |it: &&List| it.addresses.iter().any(|ip| self.arrivals.contains_key(ip));
+        let peers = self
+            .peers
+            .values()
+            .filter(|it| now < it.updated + NEW_FOR || waits(it));
+        let lists = peers.chain(self.orphans.iter().filter(waits));
+        lists.flat_map(|it| it.pages.values().cloned()).collect()
     }
 
     /// Applies a peer's update. Each `link` begins with the whole list, and has a higher number than earlier
@@ -244,8 +254,32 @@ impl Lists {
         true
     }
 
+    /// Notes that the sessions at `addresses` have arrived alive. The TCP connections of the previous
+    /// process are lost all the same, if their last holder has left before it could reset them.
+    pub fn note_evacuated(&mut self, addresses: &[IpAddr], now: Millis) {
+        let own = self
+            .orphans
+            .extract_if(.., |it| it.owner == Owner::PreviousProcess)
+            .next();
+        self.forget(addresses);
+        for &ip in own
+            .iter()
+            .flat_map(|it| &it.addresses)
+            .filter(|ip| addresses.contains(ip))
+        {
+            self.arrivals.insert(
+                ip,
+                Arrival {
+                    is_udp_done: true,
+                    ..Arrival::at(now)
+                },
+            );
+        }
+        self.orphans.extend(own);
+    }
+
     /// Makes sure that no present list is used for `addresses`.
-    pub fn forget(&mut self, addresses: &[IpAddr]) {
+    fn forget(&mut self, addresses: &[IpAddr]) {
         self.arrivals.retain(|ip, _| !addresses.contains(ip));
         for list in self.peers.values_mut().chain(&mut self.orphans) {
             list.addresses.retain(|ip| !addresses.contains(ip));

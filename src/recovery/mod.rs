@@ -85,19 +85,17 @@ impl Recovery {
     /// Acts on the list of a previous process that has crashed. Call this before the workers receive
     /// datagrams, and never in an upgrade.
     pub fn restore(&self) {
-        for (path, owner) in self
-            .paths
-            .iter()
-            .zip([Owner::PreviousProcess, Owner::SavedPeer])
-        {
-            if let Some((pages, age)) = file::read(path) {
-                self.read_addresses();
-                self.lists
-                    .locked()
-                    .add_saved(owner, pages, age, self.clock.now());
-            }
-        }
+        self.read_saved(&self.paths[0], Owner::PreviousProcess);
         self.step();
+    }
+
+    fn read_saved(&self, path: &Path, owner: Owner) {
+        if let Some((pages, age)) = file::read(path) {
+            self.read_addresses();
+            self.lists
+                .locked()
+                .add_saved(owner, pages, age, self.clock.now());
+        }
     }
 
     /// Starts the threads. `is_moving` returns whether this node takes part in an evacuation.
@@ -109,6 +107,8 @@ impl Recovery {
         if self.proxy.in_force().config.is_witness {
             return;
         }
+        // Read the peers' lists in an upgrade too, because their resets may still be due.
+        self.read_saved(&self.paths[1], Owner::SavedPeer);
         self.is_moving.get_or_init(|| Box::new(is_moving));
         let spawn = |name, body: Box<dyn FnOnce(Arc<Recovery>) + Send>| {
             let this = Arc::clone(self);
@@ -133,7 +133,9 @@ impl Recovery {
     /// Notes that the sessions at `addresses` have arrived alive, in an evacuation.
     pub fn note_taken_over(&self, addresses: &[IpAddr]) {
         self.read_addresses();
-        self.lists.locked().forget(addresses);
+        self.lists
+            .locked()
+            .note_evacuated(addresses, self.clock.now());
     }
 
     /// Returns the other proxies that currently answer, each with whether it has `address`.

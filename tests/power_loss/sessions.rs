@@ -139,3 +139,23 @@ fn after_both_nodes_have_lost_power_the_former_standby_mends_both_sides() {
     expect_resets(&sessions.servers);
     scene.expect_continued(&sessions);
 }
+
+#[test]
+#[ignore = "takes long, needs root"]
+fn an_upgrade_during_the_wait_does_not_cancel_the_resets() {
+    let mut scene = Scene::new(&[&PAIR.replace("lost_after = 0", "lost_after = 5"), MOVABLE]);
+    scene.boot_pair();
+    let sessions = scene.open(4, VIRTUAL);
+    scene.cut_power(1);
+    scene.give_virtual_ips(2);
+    eventually("the node serves alone", || {
+        scene
+            .proxy(2)
+            .subcommand(&["status"])
+            .text
+            .contains("rendezvous hash")
+    });
+    scene.proxy(2).upgrade();
+    expect_resets(&sessions.clients);
+    expect_resets(&sessions.servers);
+}

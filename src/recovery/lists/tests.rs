@@ -141,7 +141,7 @@ fn no_list_is_used_that_is_old_or_replaced_or_for_ecmp() {
 fn an_evacuation_loses_sessions_only_if_the_address_stays_without_them() {
     type Ending = fn(&mut Scene);
     let endings: [(Ending, usize); 3] = [
-        (|it| it.lists.forget(&[VIRTUAL]), 0),
+        (|it| it.lists.note_evacuated(&[VIRTUAL], it.now), 0),
         (|it| it.hold(&[]), 0),
         (|_| {}, 1),
     ];
@@ -216,4 +216,26 @@ fn a_list_outlives_a_holder_that_had_no_time_for_its_resets() {
         scene.hold(&[VIRTUAL]);
         assert_eq!(scene.lost_after(15_000), lost);
     }
+}
+
+#[test]
+fn resets_that_are_not_due_yet_stay_in_the_saved_list() {
+    let mut scene = Scene::patient();
+    scene.hold(&[VIRTUAL]);
+    for (ms, saved) in [(14_000, 1), (1_000, 0)] {
+        scene.lost_after(ms);
+        assert_eq!(scene.lists.pages_of_peers(scene.now).len(), saved);
+    }
+}
+
+#[test]
+fn a_quick_evacuation_back_leaves_the_resets_to_the_restarted_node() {
+    let mut scene = Scene::patient();
+    scene
+        .lists
+        .add_saved(Owner::PreviousProcess, pages(2), Duration::ZERO, scene.now);
+    scene.hear(&update(1, &[VIRTUAL]), 1);
+    scene.hold(&[VIRTUAL]);
+    scene.lists.note_evacuated(&[VIRTUAL], scene.now);
+    assert_eq!([0, 15_000].map(|ms| scene.lost_after(ms)), [2, 0]);
 }
