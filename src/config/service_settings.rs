@@ -156,8 +156,8 @@ settings! {
         /// Idle time after which the client or the server gets a TCP keep-alive probe.
         ///
         /// Further probes follow at a quarter of this time, and nine unanswered probes close the
-        /// connection: by default after 195 s of silence. The same limit applies to a side that
-        /// acknowledges no data. A side that responds but accepts no data keeps its connection.
+        /// connection: by default after 195 s of silence. A side that acknowledges no data gets
+        /// up to a third more. A side that responds but accepts no data keeps its connection.
         tcp_keepalive: Duration =
             ValueType::WholeSeconds { min: 1, max: 32_767 }, Toml("60"), "20", NewConnections;
         /// Networks or addresses whose clients are accepted. If the list is empty, all clients are

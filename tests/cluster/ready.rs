@@ -286,6 +286,12 @@ fn a_node_that_gets_wrong_answers_stays_ready_while_another_server_passes() {
     });
     assert_eq!(site.ask_all(0..3), "111");
     assert_stay_ready(&site.cluster, &[1, 2], A_WHILE);
+    site.command("disable 1");
+    wait_ready(&site.cluster, &[2]);
+    site.command("enable 1");
+    wait_ready(&site.cluster, &[1, 2]);
+    site.command("sticks move 192.0.2.1 0");
+    assert!(site.command("explain 192.0.2.1").contains("may fail"));
     FULL.store(2, Ordering::SeqCst);
     wait_ready(&site.cluster, &[2]);
 }

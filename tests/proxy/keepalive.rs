@@ -262,3 +262,28 @@ fn an_upgrade_gives_the_listeners_of_an_older_version_nine_probes() {
     proxy.upgrade();
     assert_eq!(sockopt::tcp_keepcnt(&listeners[0]), Ok(9));
 }
+
+#[test]
+#[ignore = "takes very long, needs root"]
+fn data_that_is_sent_during_such_a_gap_arrives_after_it() {
+    let pause = |seconds| std::thread::sleep(Duration::from_secs(seconds));
+    let mut site = Site::new(&[]);
+    let _server = site.server(0, &[layouts::PORT], |conn| {
+        std::thread::sleep(Duration::from_secs(95));
+        let _ = conn.send_name();
+        std::thread::sleep(Duration::from_secs(120));
+    });
+    site.start("ports = 5290\nservers = ['$0']");
+    let stream = site.connect(0, layouts::PORT);
+    pause(55);
+    let client = stream.local_addr().unwrap().ip();
+    site.cluster
+        .network
+        .drop_packets(1, &format!("ip saddr {client}"));
+    pause(97);
+    site.cluster.network.pass_packets(1);
+    // The next retransmission comes after more than 195 s of silence.
+    pause(55);
+    assert_eq!(site.page("")["totals"]["connections"], 1);
+    assert_eq!(layouts::greeting(&stream), "0");
+}

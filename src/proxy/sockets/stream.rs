@@ -61,6 +61,8 @@ enum Nagle {
 
 /// The minimum number of consecutive unanswered segments before a peer is declared dead.
 const MIN_UNANSWERED: u32 = 3;
+/// The number of retransmissions that take Linux at least 100 s.
+const RETRANSMITS_IN_100_S: u8 = 9;
 
 /// Whether the peer of a TCP connection still acknowledges data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -170,7 +172,13 @@ impl Stream {
         let Ok(state) = sys::peer_state(&self.socket) else {
             return PeerStatus::Settled;
         };
-        if state.silent >= patience && state.unanswered >= MIN_UNANSWERED {
+        // Wait a third longer for data that was sent late in the silence. The network may be back
+        // already, while the kernel still pauses before its next retransmission.
+        let is_sent_late = || {
+            let retransmits = sys::tcp_info(&self.socket).map_or(0, |it| it.tcpi_retransmits);
+            (1..RETRANSMITS_IN_100_S).contains(&retransmits) && state.silent < patience * 4 / 3
+        };
+        if state.silent >= patience && state.unanswered >= MIN_UNANSWERED && !is_sent_late() {
             self.is_lost = true;
             self.is_reset = true;
             self.readable = true; // the peer may have sent bytes before it went silent

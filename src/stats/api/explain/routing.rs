@@ -68,6 +68,15 @@ impl Forecaster<'_> {
             return self.choose(forecast, key, port, Cause::LeavesGroup);
         }
         self.take_slot(forecast, group);
+        if !group.state().fails_checks && group.health.status_by_wrong_answers() != Status::Up {
+            forecast.add(
+                Outcome::Doubtful,
+                "that server answers a health check of this node wrongly",
+            );
+            forecast.advise(
+                "look for a limit or an access rule for this node's address on that server",
+            );
+        }
         let fails_but_accepts = group.state().is_out_by_checks()
             && group.health.failed_checks().is_some()
             && group.failure_at(port).is_none()

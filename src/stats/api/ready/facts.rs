@@ -121,7 +121,7 @@ fn of_cluster(
         // to the next node. So the answer counts only if this node has no other server to offer.
         let mut others = generation.groups.of_service(group.service);
         let accepts_any_answer = group.health.status_by_wrong_answers() != Status::Up
-            && others.any(|it| it.id != group.id && it.passes_here());
+            && others.any(|it| it.id != group.id && it.passes_here() && it.status().is_usable());
         GroupFacts {
             id: group.stick_id,
             status: group.status(),
