@@ -242,7 +242,7 @@ fn lone_nodes_with_good_disks_share_their_sticks() {
     let config = assigning(&PAIR)
         .set("expiration", 8)
         .set("no_quorum_after", 1);
-    let (mut cluster, _disks) = start(&PAIR, config);
+    let (cluster, _disks) = start(&PAIR, config);
     // Block only the port of the stick table's log, so that notes still pass.
     cluster.network.drop_packets(2, "tcp dport 2342");
     for node in PAIR {

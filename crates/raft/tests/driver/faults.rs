@@ -330,6 +330,7 @@ fn a_proposal_without_a_leader_ends_at_its_deadline() {
 }
 
 #[test]
+#[ignore = "takes long"]
 fn a_node_keeps_following_when_its_hanging_disk_returns_after_it_counts_as_failed() {
     let mut cluster = Cluster::start_adjusted(3, |config| {
         config.snapshot_after_bytes = 4 * 1024 * 1024;

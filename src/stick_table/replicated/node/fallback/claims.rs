@@ -192,7 +192,9 @@ impl Claims {
             Some(_) => absence.serial,
             // The copy's sender may have renewed the log's stick since, and the claim must not shorten it.
             None if used.is_copy && is_logged && fallback.others_use_log() => 0,
-            None if is_moved && fallback.has_unknown_age(key) => fallback.state().stalled_serial,
+            None if is_moved && !is_logged && fallback.has_unknown_age(key) => {
+                fallback.state().stalled_serial
+            }
             None => fallback.first_unseen(key, absence),
         };
         self.push_claim(used, first_unseen, since);
