@@ -6,6 +6,11 @@
 //! so trouble that returns does not cost the whole wait again.
 //!
 //! A cluster that is merely busy has no stalls: its answers are late, but they keep arriving.
+//!
+//! A known client whose stick is more than half expired can wait for one slow answer. With three nodes, a
+//! link that fails again after a quiet time can cost new clients half of `no_quorum_after`, because the node
+//! must first rule out an election. If a link fails just as its node rejoins, known clients wait as long as
+//! new ones.
 
 use std::time::Duration;
 

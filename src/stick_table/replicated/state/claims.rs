@@ -4,6 +4,8 @@
 //! that node was part of a majority, its group stays, because a majority guarantees one group per
 //! client. If both nodes were without a leader, the group that the client used last wins. A claim
 //! for a Disabled group never replaces an existing stick.
+//!
+//! Sticks that expired while a node was alone come back for about a quarter of `expiration` at its rejoin.
 
 use std::sync::Arc;
 
