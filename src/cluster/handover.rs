@@ -136,7 +136,9 @@ impl Cluster {
 
     /// Returns whether this node or another is not done serving alone, unless no peer can be reached.
     pub(crate) fn is_reuniting(&self) -> bool {
+        // `tcpffee status` reads Raft's published status, which shows a new lease some milliseconds late.
         let is_united = self.node.phase() == Phase::Joined
+            && self.healthchecks.status().lease_until.is_some()
             && self.node.replica().roles().claiming.is_empty()
             && self.await_leases(Duration::ZERO);
         let peers = self.stick_table.status().peers;
