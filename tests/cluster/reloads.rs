@@ -1,5 +1,7 @@
 //! Configurations that change while clients connect, and differ between nodes for a while.
 
+use std::time::{Duration, Instant};
+
 use crate::support::cluster::{ClientLoad, Outcome, TestCluster, api, network};
 use crate::support::eventually;
 
@@ -102,9 +104,33 @@ fn a_new_group_gets_keys_when_all_nodes_have_it() {
 
 #[test]
 #[ignore = "takes long, needs root"]
+fn clients_leave_a_group_that_only_a_silent_node_still_has() {
+    let mut cluster = TestCluster::started(3);
+    let (usual, former) = (cluster.config.clone(), cluster.clients_of(3, 2));
+    cluster.reload(&usual.clone().group_set(0, "drain", true), &[3]);
+    cluster.wait_status(&ALL, 0, "Draining");
+    cluster.kill(&[3]);
+    let without = usual.with(|settings| settings.without_group(3));
+    cluster.reload(&without, &[1]);
+    cluster.sleep(Duration::from_secs(6)); // until node 3 counts as silent
+    // Node 2 still has the group, so the file of node 3 still counts.
+    assert_eq!(cluster.group_of(former[0], 2), 3);
+    cluster.wait_status(&[1, 2], 0, "Draining");
+
+    cluster.reload(&without, &[2]);
+    let removed = Instant::now();
+    cluster.wait_status(&[1, 2], 0, "Up");
+    for key in former {
+        assert_eq!(cluster.group_of(key, 1), cluster.group_of(key, 2));
+    }
+    assert!(removed.elapsed() < Duration::from_secs(20));
+}
+
+#[test]
+#[ignore = "takes long, needs root"]
 fn expiration_may_differ_between_nodes_for_a_while() {
     let mut cluster = TestCluster::started(3);
-    cluster.note_expiration(std::time::Duration::from_secs(20));
+    cluster.note_expiration(Duration::from_secs(20));
     cluster.start_clients(ClientLoad::background(&ALL));
     cluster.wait_rounds(0);
     let shorter = cluster.config.clone().set("expiration", 20);

@@ -6,7 +6,7 @@ use tcpffee_raft::ids::{Index, NodeId};
 
 use crate::groups::{Status, StickId};
 use crate::stick_table::replicated::agreed::Agreed;
-use crate::stick_table::replicated::ops::{HealthStatus, Op};
+use crate::stick_table::replicated::ops::{HealthStatus, MemberConfig, Op};
 
 /// The time of silence after which the leader unregisters a node. From then on, that node's open
 /// connections no longer keep sticks from expiring.
@@ -31,11 +31,14 @@ pub(crate) fn due_ops(
     applied: Option<Index>,
 ) -> Vec<Op> {
     let mut ops = Vec::new();
-    for (&node, member) in agreed.members.iter().filter(|(node, _)| **node != leader) {
-        let silence = silence(node);
-        if member.present && silence >= ABSENCE_TIMEOUT {
+    let is_heard = |node| node == leader || silence(node) < REGISTRATION_TIMEOUT;
+    for (&node, member) in agreed.members.iter().filter(|(node, _)| !is_heard(**node)) {
+        if member.present
+            && (silence(node) >= ABSENCE_TIMEOUT
+                || keeps_removed_group(agreed, &member.config, is_heard))
+        {
             ops.push(Op::Absent { node });
-        } else if member.is_registered && silence >= REGISTRATION_TIMEOUT {
+        } else if member.is_registered {
             let boot = member.boot;
             ops.push(Op::Unregister { node, boot });
         }
@@ -47,6 +50,19 @@ pub(crate) fn due_ops(
     }
     ops.extend(applied.map(Op::Passed));
     ops
+}
+
+/// Returns whether a silent node's `config` has a usable group that all other proxies have removed.
+/// Those proxies reset the group's clients for as long as that configuration counts.
+fn keeps_removed_group(
+    agreed: &Agreed,
+    config: &MemberConfig,
+    is_heard: impl Fn(NodeId) -> bool,
+) -> bool {
+    let heard = Vec::from_iter(agreed.members.iter().filter(|(node, _)| is_heard(**node)));
+    let is_removed = |id| heard.iter().all(|(_, it)| it.config.group(id).is_none());
+    let mut groups = config.groups.iter();
+    !heard.is_empty() && groups.any(|it| agreed.is_usable(it.id) && is_removed(it.id))
 }
 
 fn statuses(health_statuses: &[HealthStatus]) -> Vec<(StickId, Status)> {
