@@ -111,6 +111,27 @@ fn a_node_that_returns_resets_connections_whose_client_has_another_group() {
 
 #[test]
 #[ignore = "takes long, needs root"]
+fn a_connection_whose_stick_was_removed_outlives_a_lost_lease_and_an_upgrade() {
+    let (mut cluster, stream) = started("assign", "on_disabled", "reset");
+    let removal = cluster.node(2).subcommand(&["sticks", "remove", "*"]);
+    assert_eq!(removal.code, 0);
+    order(&cluster, "drain", "Draining");
+    cluster.wait_status(&[1], 0, "Draining");
+    assert_eq!(cluster.open(0, 2).0, 1);
+    cluster.cut_off(&[1]);
+    cluster.sleep(LEASE);
+    cluster.heal();
+    cluster.wait_healthy(&[1]);
+    client::expect_silence(&stream);
+    cluster.node_mut(1).upgrade();
+    cluster.sleep(LEASE); // the new process verifies the sticks of all connections meanwhile
+    client::exchange(&stream, b"still at the old server").unwrap();
+    order(&cluster, "disable", "Disabled");
+    assert_eq!(client::drain(&stream).1, StreamEnd::Reset);
+}
+
+#[test]
+#[ignore = "takes long, needs root"]
 fn a_missed_drain_resets_connections_if_it_lasted_for_drain_timeout() {
     let (mut cluster, stream) = started("refuse", "drain_timeout", 1);
     cluster.cut_off(&[1]);

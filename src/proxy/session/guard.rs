@@ -24,7 +24,7 @@ use crate::proxy::decide::silence::Probed;
 use crate::proxy::decide::stay::Open;
 use crate::proxy::worker::Context;
 use crate::stick_table::route::StickTable;
-use crate::stick_table::{Client, Permit, Position, Silence, Standing};
+use crate::stick_table::{Client, EntryRef, Permit, Position, Silence, Standing};
 use crate::util::clock::Millis;
 
 /// The shortest and longest interval at which a session checks whether it may relay again, while
@@ -48,6 +48,9 @@ pub struct Guard {
     /// client's stick. `None` while the session may relay.
     halted_since: Option<Millis>,
     probe: Option<Probe>,
+    /// The stick that the session has lost while this node was not cut off, as by `sticks remove`.
+    /// The session stays open if its client then gets another group.
+    lost_stick: Option<EntryRef>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -114,8 +117,8 @@ impl<T: Transport> Session<T> {
             };
             let disables = group.counters.disables();
             open.past.was_disabled |= std::mem::replace(&mut self.disables, disables) != disables;
-            if resets && review.cut_off_at >= Some(connected) {
-                open.standing = self.standing(cx);
+            if resets && sticks.cut_off_at().is_some() {
+                open.standing = self.missed_standing(cx, review.cut_off_at >= Some(connected));
             }
             if let Some(again) = open.judge(cx.now)? {
                 review.has_unverified_sticks |= open.standing != Standing::Valid;
@@ -156,6 +159,27 @@ impl<T: Transport> Session<T> {
             });
             cx.reactor.arm_by(self.id, next_look);
         }
+    }
+
+    /// Returns what has happened to the session's stick while this node `was_cut_off`. A loss of the
+    /// stick at any other time is only recorded, so that it is not taken for a missed failover later.
+    fn missed_standing(&mut self, cx: &Context, was_cut_off: bool) -> Standing {
+        match self.standing(cx) {
+            // A stick also looks lost while the log has disabled its group, which may not last.
+            Standing::Valid => self.guard.iter_mut().for_each(|it| it.lost_stick = None),
+            _ if self.has_lost_stick() => {}
+            standing if was_cut_off => return standing,
+            Standing::Lost | Standing::Moved => {
+                self.guard.get_or_insert_default().lost_stick = self.assignment.map(|it| it.stick);
+            }
+            _ => {}
+        }
+        Standing::Valid
+    }
+
+    pub(super) fn has_lost_stick(&self) -> bool {
+        let lost = self.guard.as_ref().and_then(|guard| guard.lost_stick);
+        self.assignment.is_some_and(|it| lost == Some(it.stick))
     }
 
     fn standing(&self, cx: &Context) -> Standing {

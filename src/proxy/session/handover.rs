@@ -235,6 +235,10 @@ impl<T: HandedTransport> Session<T> {
                 },
             });
         let (client, [to_target, to_client]) = self.transport.hand_over(attached);
+        let mut assignment = self.assignment;
+        if let Some(assignment) = assignment.as_mut().filter(|_| self.has_lost_stick()) {
+            assignment.stick = EntryRef::NONE;
+        }
         HandedSession {
             stage,
             client,
@@ -245,7 +249,7 @@ impl<T: HandedTransport> Session<T> {
             proxied: self.proxied.clone(),
             port: self.listened(),
             message_key: self.message_key.clone(),
-            assignment: self.assignment.map(|assignment| HandedAssignment {
+            assignment: assignment.map(|assignment| HandedAssignment {
                 stick_id: assignment.group,
                 entry: cx.shared.sticks.describe(assignment.stick),
                 created: assignment.created,
