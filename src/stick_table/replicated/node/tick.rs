@@ -58,7 +58,7 @@ pub struct TickState {
     /// flight.
     answers: Sending,
     /// Tracks the latest changes of a lone node's old holds, or its removals, so that only one batch is in flight.
-    old_holds: Sending,
+    holds_or_removals: Sending,
     /// The position in the replica at which a lone node continues to review its old holds.
     old_holds_from: Cursor,
 }
@@ -100,7 +100,7 @@ impl Node {
         let is_stated = cx.registration.is_stated();
         // Wait for the last batch about old holds before rejoining. An `Op::Hold` that reached the log
         // after the rejoin's `Op::Unregister` would never be released.
-        if state.old_holds.is_applied(self) {
+        if state.holds_or_removals.is_applied(self) {
             self.claims.claim_some(&mut state.claims);
             let ops = match self.phase() {
                 _ if !is_stated || !cx.has_lease() => Vec::new(),
@@ -108,7 +108,7 @@ impl Node {
                 Phase::Claiming | Phase::Joined => self.fallback.due_removals(),
                 _ => Vec::new(),
             };
-            state.old_holds.send(self, ops);
+            state.holds_or_removals.send(self, ops);
         }
         let interval = self.report_interval_ms();
         state.was_stated |= is_stated;

@@ -4,19 +4,15 @@
 //! sender has done since. So a copy is never sent on, and gives way to the next copy. It is still
 //! claimed, because its sender may return without a table.
 
-use std::collections::HashMap;
-use std::sync::MutexGuard;
-
 use tcpffee_raft::ids::LogTime;
 
 use super::Fallback;
-use crate::groups::StickId;
 use crate::stick_table::replicated::entry::{Entry, USE_UNKNOWN, after};
 use crate::stick_table::replicated::ops::Op;
 use crate::stick_table::replicated::replica::HELD;
 use crate::stick_table::standalone::Use;
 use crate::stick_table::{Cursor, ImportedStick, Key, KeyRef};
-use crate::util::clock::{Millis, in_ms};
+use crate::util::clock::in_ms;
 use crate::util::locks::Lock;
 
 /// The allowance for a copy's time in transit, which makes the copy look newer than its original.
@@ -39,7 +35,8 @@ impl Fallback {
             stick(it.key, it.group, in_ms(expires.since(now)))
         }));
         if next.is_none() {
-            let removals = self.pruned_removals();
+            self.forget_outdated_removals();
+            let removals = self.removals.locked();
             let removed = removals.iter().map(|(key, it)| stick(key.clone(), it.0, 0));
             sticks.extend(removed.filter(is_removal).take(limit));
         }
@@ -111,11 +108,10 @@ impl Fallback {
         }
     }
 
-    /// Forgets the removals of clients that have a new stick on this node, and returns the others.
-    pub(super) fn pruned_removals(&self) -> MutexGuard<'_, HashMap<Key, (StickId, Millis)>> {
+    /// Forgets the removals of clients that have a new stick on this node.
+    pub(super) fn forget_outdated_removals(&self) {
         let (mut removals, now) = (self.removals.locked(), self.cx.runtime.running_time());
         removals.retain(|key, _| self.table.use_of(key.as_ref(), now).is_none());
-        removals
     }
 
     /// Returns the operations that pass this node's removals on to the log. A removal is kept until no

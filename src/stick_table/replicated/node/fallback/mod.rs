@@ -398,7 +398,7 @@ impl Fallback {
             let index = self.cx.replica.peek_agreed().index;
             self.outdated_upto.store(index.0, Ordering::Release);
         }
-        drop(self.pruned_removals());
+        self.forget_outdated_removals();
     }
 
     /// Clears the state from serving without a leader. Call this once the log has all clients of
