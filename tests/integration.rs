@@ -6,6 +6,7 @@
 #![allow(clippy::unwrap_used, reason = "in a test it is an assertion")]
 
 mod browser;
+mod ci;
 mod cluster;
 mod config;
 mod diagnosis;
