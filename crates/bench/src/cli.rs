@@ -60,6 +60,9 @@ pub struct CompareOptions {
     /// A second build of tcpffee, measured as "other".
     #[arg(long)]
     pub other_tcpffee: Option<PathBuf>,
+    /// Exit with 1 if a row is more than a tenth worse than with the second build, twice in a row.
+    #[arg(long, requires = "other_tcpffee")]
+    pub fail_on_loss: bool,
     /// The HAProxy program to measure.
     #[arg(long, default_value = "/usr/sbin/haproxy")]
     pub haproxy: PathBuf,
@@ -194,6 +197,8 @@ pub enum WorkloadName {
     Sparse,
     /// Bulk transfer, in one direction and then in the other.
     Bulk,
+    /// Answers of 1.5 MB from servers that are 3 ms away. Needs root.
+    Far,
     /// Idle connections.
     Idle,
     /// Ping-pong, bulk and loss with UDP, for tcpffee and nginx.

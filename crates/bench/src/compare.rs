@@ -7,9 +7,10 @@ use crate::balancer::Balancer;
 use crate::cli::{BalancerName, CompareOptions};
 use crate::cores::{self, Cores};
 use crate::process;
+use crate::regression;
 use crate::sample::Sample;
 use crate::table::{self, Results};
-use crate::workload::{Trial, Workload};
+use crate::workload::{Trial, Workload, check_link};
 
 const ROUNDS: u32 = 5;
 const QUICK_ROUNDS: u32 = 2;
@@ -20,21 +21,62 @@ const BUSY_LOAD: f64 = 0.7;
 ///
 /// # Errors
 /// A balancer is missing, does not start, or hangs; or connections through one failed (after the
-/// table has been printed).
+/// table has been printed). With `--fail-on-loss` also: a row cannot be measured, or is worse twice.
 pub fn run(options: &CompareOptions) -> anyhow::Result<()> {
+    ensure!(
+        !options.fail_on_loss || options.balancers.contains(&BalancerName::Tcpffee),
+        "--fail-on-loss compares two builds of tcpffee; add tcpffee to --balancers"
+    );
     let cores = Cores::choose(options.proxy_core, options.load_core)?;
     cores::pin(cores.load)?;
     process::raise_descriptor_limit()?;
     let balancers = balancers(options)?;
-    let workloads = Workload::all(options);
+    let workloads = workloads(options)?;
     let rounds = options
         .rounds
         .unwrap_or(if options.quick { QUICK_ROUNDS } else { ROUNDS });
     let addresses = Addresses::choose()?;
     warn_if_busy();
+    let compare =
+        |workloads: &[Workload]| run_rounds(rounds, workloads, &balancers, addresses, cores);
+    let results = compare(&workloads)?;
+    if options.fail_on_loss {
+        regression::check(&workloads, &results, compare)?;
+        println!("No row is more than a tenth worse than with the other build, twice in a row.");
+    }
+    Ok(())
+}
+
+/// Returns the selected workloads that this process can run.
+fn workloads(options: &CompareOptions) -> anyhow::Result<Vec<Workload>> {
+    let mut workloads = Workload::all(options);
+    if let Some(at) = workloads
+        .iter()
+        .position(|it| matches!(it, Workload::Far(_)))
+        && let Err(error) = check_link()
+    {
+        let reason = format!("the link of 3 ms needs root, iproute2 and /dev/net/tun ({error:#})");
+        ensure!(
+            !options.fail_on_loss,
+            "--fail-on-loss must measure every row, but {reason}"
+        );
+        eprintln!("note: skipping the workload `far`: {reason}");
+        workloads.remove(at);
+    }
+    Ok(workloads)
+}
+
+/// Measures the workloads in all rounds, and prints their table.
+fn run_rounds(
+    rounds: u32,
+    workloads: &[Workload],
+    balancers: &[Balancer],
+    addresses: Addresses,
+    cores: Cores,
+) -> anyhow::Result<Results> {
     let mut results = Results::default();
     for round in 0..rounds {
-        for &workload in &workloads {
+        for &workload in workloads {
             // Each round starts with another balancer.
             let mut order: Vec<_> = balancers
                 .iter()
@@ -53,10 +95,10 @@ pub fn run(options: &CompareOptions) -> anyhow::Result<()> {
         }
     }
     let names: Vec<BalancerName> = balancers.iter().map(|balancer| balancer.name).collect();
-    println!("\n{}", table::render(&workloads, &names, &results));
+    println!("\n{}", table::render(workloads, &names, &results));
     let errors = results.errors();
     ensure!(errors == 0, "{errors} connections or queries failed");
-    Ok(())
+    Ok(results)
 }
 
 /// Runs the balancers side by side, and gives them the work in turns.

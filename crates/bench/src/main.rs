@@ -14,6 +14,7 @@ mod config;
 mod cores;
 mod process;
 mod raft;
+mod regression;
 mod sample;
 mod table;
 mod workload;

@@ -7,6 +7,7 @@ use crate::process::{Cpu, Memory, Tree};
 
 /// The result of one measurement: one balancer, one workload, one round.
 #[derive(Clone, Copy, Debug)]
+#[cfg_attr(test, derive(Default))]
 pub struct Sample {
     /// The cost of a unit of work: CPU nanoseconds, or bytes of memory.
     pub cost: f64,

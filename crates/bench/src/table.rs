@@ -31,15 +31,16 @@ impl Results {
         wanted.map(|(_, _, sample)| of(sample)).collect()
     }
 
-    /// The cost of tcpffee to that of another balancer: the median of the rounds' ratios, because the
+    /// A result of tcpffee to that of another balancer: the median of the rounds' ratios, because the
     /// machine's speed changes less within a round than between rounds.
-    fn ratio(&self, workload: Workload, other: BalancerName) -> f64 {
+    pub fn ratio(&self, workload: Workload, other: BalancerName, of: fn(&Sample) -> f64) -> f64 {
         let [own, other] =
-            [BalancerName::Tcpffee, other].map(|name| self.values(workload, name, |s| s.cost));
+            [BalancerName::Tcpffee, other].map(|name| self.values(workload, name, of));
         median(own.iter().zip(other).map(|(own, other)| own / other))
     }
 
-    fn median(&self, workload: Workload, name: BalancerName, of: fn(&Sample) -> f64) -> f64 {
+    /// The median of a result over the rounds.
+    pub fn median(&self, workload: Workload, name: BalancerName, of: fn(&Sample) -> f64) -> f64 {
         median(self.values(workload, name, of))
     }
 }
@@ -96,7 +97,7 @@ fn cost_rows(text: &mut String, workload: Workload, names: &[BalancerName], resu
     let others = names
         .iter()
         .filter(|name| matches!(name, BalancerName::Haproxy | BalancerName::Nginx));
-    let ratios = others.map(|&name| results.ratio(workload, name));
+    let ratios = others.map(|&name| results.ratio(workload, name, |s| s.cost));
     let to_best = ratios
         .filter(|ratio| ratio.is_finite())
         .max_by(f64::total_cmp);
@@ -124,7 +125,7 @@ fn cost_rows(text: &mut String, workload: Workload, names: &[BalancerName], resu
         text.push('\n');
     }
     if names.contains(&BalancerName::Other) && own.is_some() && workload.goal() != Goal::Zero {
-        let ratio = results.ratio(workload, BalancerName::Other);
+        let ratio = results.ratio(workload, BalancerName::Other, |s| s.cost);
         writeln!(text, "  tcpffee to other: {ratio:.3}").expect("a string takes all");
     }
 }
@@ -171,6 +172,7 @@ pub fn cost_unit(workload: Workload) -> &'static str {
         }
         Workload::Latency(_) => "elapsed µs per round trip",
         Workload::Bulk(..) | Workload::UdpBulk(..) => "CPU s per GB",
+        Workload::Far(_) => "elapsed ms per answer",
         Workload::Idle(_) => "private B per connection",
         Workload::UdpLoss(_) => "lost datagrams",
         Workload::Queries(..) => "CPU µs per query",
@@ -185,7 +187,8 @@ fn error_unit(workload: Workload) -> &'static str {
     }
 }
 
-fn rate_unit(workload: Workload) -> &'static str {
+/// The label of a workload's rate, indented for the table.
+pub fn rate_unit(workload: Workload) -> &'static str {
     match workload {
         Workload::Connect(_) => "  connections/s",
         Workload::Pingpong(_)
@@ -193,6 +196,7 @@ fn rate_unit(workload: Workload) -> &'static str {
         | Workload::Latency(_)
         | Workload::UdpPingpong(_) => "  round trips/s",
         Workload::Bulk(..) | Workload::UdpBulk(..) => "  GB/s",
+        Workload::Far(_) => "  answers/s",
         Workload::Idle(_) => "  connections opened/s",
         Workload::UdpLoss(_) => "  datagrams/s",
         Workload::Queries(..) => "  highest rate, queries/s",
@@ -212,6 +216,7 @@ pub fn cost(workload: Workload, value: f64) -> String {
             format!("{:.2}", value / 1e3)
         }
         Workload::Bulk(..) | Workload::UdpBulk(..) => format!("{:.3}", value / 1e9),
+        Workload::Far(_) => format!("{:.2}", value / 1e6),
         Workload::Idle(_) | Workload::UdpLoss(_) | Workload::QueryLoss(..) => format!("{value:.0}"),
     }
 }

@@ -62,13 +62,9 @@ pub struct Bulk<'a> {
 impl<'a> Bulk<'a> {
     /// Starts a server at each target.
     pub fn listen(addresses: &'a Addresses) -> anyhow::Result<Bulk<'a>> {
-        let listeners = addresses
-            .backends()
-            .map(addresses::listener)
-            .collect::<Result<_, _>>()?;
         Ok(Bulk {
             addresses,
-            listeners,
+            listeners: listeners(addresses)?,
         })
     }
 
@@ -76,7 +72,7 @@ impl<'a> Bulk<'a> {
     pub fn transfer(&self, direction: Direction, bytes: u64) -> anyhow::Result<u64> {
         let over = AtomicBool::new(false);
         thread::scope(|scope| {
-            let servers = scope.spawn(|| self.serve(&over));
+            let servers = scope.spawn(|| serve(&self.listeners, &over, serve_one));
             let flows: Vec<_> = (0..FLOWS)
                 .map(|nth| {
                     let share = bytes / FLOWS + u64::from(nth < bytes % FLOWS);
@@ -95,32 +91,6 @@ impl<'a> Bulk<'a> {
                 .join()
                 .expect("the servers' thread does not panic")?;
             Ok(failed)
-        })
-    }
-
-    /// Accepts and serves connections until `over` is set.
-    fn serve(&self, over: &AtomicBool) -> anyhow::Result<()> {
-        let tick = Timespec::try_from(ACCEPT_TICK).context("a time-out")?;
-        let mut watched: Vec<_> = self
-            .listeners
-            .iter()
-            .map(|listener| PollFd::new(listener, PollFlags::IN))
-            .collect();
-        thread::scope(|scope| {
-            while !over.load(Ordering::Relaxed) {
-                poll(&mut watched, Some(&tick)).context("wait for connections")?;
-                for listener in &self.listeners {
-                    // Some connections only test whether the balancer listens, and send nothing.
-                    while let Ok((stream, _)) = listener.accept() {
-                        scope.spawn(move || {
-                            if let Err(error) = serve_one(&stream) {
-                                eprintln!("error: a server: {error:#}");
-                            }
-                        });
-                    }
-                }
-            }
-            Ok(())
         })
     }
 
@@ -150,7 +120,41 @@ impl<'a> Bulk<'a> {
     }
 }
 
-fn connect(from: SocketAddrV4, to: SocketAddrV4) -> std::io::Result<TcpStream> {
+/// Opens a listener at each target.
+pub fn listeners(addresses: &Addresses) -> anyhow::Result<Vec<TcpListener>> {
+    addresses.backends().map(addresses::listener).collect()
+}
+
+/// Accepts and serves connections until `over` is set.
+pub fn serve(
+    listeners: &[TcpListener],
+    over: &AtomicBool,
+    handle: fn(&TcpStream) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
+    let tick = Timespec::try_from(ACCEPT_TICK).context("a time-out")?;
+    let mut watched: Vec<_> = listeners
+        .iter()
+        .map(|listener| PollFd::new(listener, PollFlags::IN))
+        .collect();
+    thread::scope(|scope| {
+        while !over.load(Ordering::Relaxed) {
+            poll(&mut watched, Some(&tick)).context("wait for connections")?;
+            for listener in listeners {
+                // Some connections only test whether the balancer listens, and send nothing.
+                while let Ok((stream, _)) = listener.accept() {
+                    scope.spawn(move || {
+                        if let Err(error) = handle(&stream) {
+                            eprintln!("error: a server: {error:#}");
+                        }
+                    });
+                }
+            }
+        }
+        Ok(())
+    })
+}
+
+pub fn connect(from: SocketAddrV4, to: SocketAddrV4) -> std::io::Result<TcpStream> {
     let socket = Socket::new(Domain::IPV4, Type::STREAM, None)?;
     socket.bind(&from.into())?;
     socket.connect(&to.into())?;
@@ -189,7 +193,7 @@ fn serve_one(mut stream: &TcpStream) -> anyhow::Result<()> {
     stream.shutdown(Shutdown::Write).context("end a reply")
 }
 
-fn send(mut stream: &TcpStream, bytes: u64) -> std::io::Result<()> {
+pub fn send(mut stream: &TcpStream, bytes: u64) -> std::io::Result<()> {
     let mut sent = 0;
     while sent < bytes {
         let left = usize::try_from(bytes - sent).unwrap_or(usize::MAX);
@@ -201,7 +205,7 @@ fn send(mut stream: &TcpStream, bytes: u64) -> std::io::Result<()> {
 }
 
 /// Reads to the end of the stream. Returns the number of bytes.
-fn receive(mut stream: &TcpStream) -> anyhow::Result<u64> {
+pub fn receive(mut stream: impl Read) -> anyhow::Result<u64> {
     let mut buffer = vec![0; PIECE_BYTES];
     let mut got = 0;
     loop {

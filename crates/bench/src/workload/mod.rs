@@ -2,6 +2,7 @@
 
 mod bulk;
 mod exchange;
+mod far;
 mod queries;
 mod trial;
 mod udp;
@@ -9,6 +10,7 @@ mod udp;
 use crate::cli::{BalancerName, CompareOptions, WorkloadName};
 pub use bulk::Direction;
 pub use exchange::Exchange;
+pub use far::check_link;
 pub use queries::Responses;
 pub use trial::Trial;
 use udp::Sending;
@@ -29,6 +31,8 @@ pub enum Workload {
     Sparse(u64, usize),
     /// This many bytes in one direction.
     Bulk(Direction, u64),
+    /// This many connections that fetch answers of 1.5 MB over a link of 3 ms.
+    Far(u64),
     /// This many idle connections.
     Idle(usize),
     /// This many requests and responses of 64 bytes.
@@ -73,6 +77,7 @@ impl Workload {
             Workload::Sparse(whole(250_000.0), if options.quick { 1_000 } else { 9_000 }),
             Workload::Bulk(Direction::Download, whole(6e9)),
             Workload::Bulk(Direction::Upload, whole(6e9)),
+            Workload::Far(if options.quick { 4 } else { 16 }),
             Workload::Idle(if options.quick { 2_000 } else { 8_000 }),
             Workload::UdpPingpong(whole(250_000.0)),
             Workload::UdpBulk(Direction::Download, Sending::Single, whole(500_000.0)),
@@ -97,6 +102,7 @@ impl Workload {
             Workload::Latency(_) => WorkloadName::Latency,
             Workload::Sparse(..) => WorkloadName::Sparse,
             Workload::Bulk(..) => WorkloadName::Bulk,
+            Workload::Far(_) => WorkloadName::Far,
             Workload::Idle(_) => WorkloadName::Idle,
             Workload::UdpPingpong(_) | Workload::UdpBulk(..) | Workload::UdpLoss(_) => {
                 WorkloadName::Udp
@@ -130,6 +136,7 @@ impl Workload {
             Workload::Sparse(..) => "100 active among idle ones",
             Workload::Bulk(Direction::Download, _) => "bulk, server to client",
             Workload::Bulk(Direction::Upload, _) => "bulk, client to server",
+            Workload::Far(_) => "1.5 MB answers, link of 3 ms",
             Workload::Idle(_) => "idle connections",
             Workload::UdpPingpong(_) => "UDP ping-pong, 64 sessions",
             Workload::UdpBulk(_, Sending::Segmented, _) => "UDP bulk, sender with GSO",
@@ -149,6 +156,7 @@ impl Workload {
             Workload::Connect(_) => Goal::OfBest(0.8),
             Workload::Pingpong(_) => Goal::OfBest(0.95),
             Workload::Bulk(..) => Goal::OfBest(0.4),
+            Workload::Far(_) => Goal::OfBest(1.25),
             Workload::Idle(_) => Goal::OfBest(0.13),
             Workload::Latency(_) | Workload::Sparse(..) => Goal::OfBest(1.0),
             Workload::UdpPingpong(_) | Workload::Queries(..) => Goal::OfBest(0.8),
@@ -168,6 +176,8 @@ impl Workload {
             Workload::UdpLoss(_) | Workload::QueryLoss(..) => 1,
             // Each turn has new connections, whose buffers must grow first.
             Workload::Bulk(..) => 8,
+            // Each turn begins with a pause.
+            Workload::Far(_) => 5,
             _ => 40,
         }
     }

@@ -3,6 +3,7 @@
 use anyhow::ensure;
 
 use super::bulk::Bulk;
+use super::far::Far;
 use super::queries::Queries;
 use super::udp::{self, DATAGRAM_BYTES, Sending, Udp};
 use super::{CONNECT_AT_ONCE, Direction, Exchange, Workload};
@@ -91,6 +92,11 @@ impl<'a> Trial<'a> {
                     errors += bulk.transfer(direction, share)?;
                     measurement.end(share as f64 / GB, errors)
                 }))
+            }
+            Workload::Far(connections) => {
+                let mut far = Far::listen(*addresses)?;
+                let running = far.start(balancer.clone(), *addresses, cores, connections)?;
+                Ok(Trial::new(running, move |running| far.measure(running)))
             }
             // With TCP servers: the start is awaited by TCP connects, and nginx takes out servers that
             // refuse them.
