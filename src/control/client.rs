@@ -1,12 +1,12 @@
 //! Sends a command to the running process and waits for the result. An unresponsive process is
 //! reported within seconds, with the reason if it is known.
 
+use std::fs;
 use std::io::{self, ErrorKind, Write};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
-use std::{fs, thread};
 
 use socket2::{Domain, SockAddr, Socket, Type};
 
@@ -15,13 +15,12 @@ use super::{Request, Response, ResponseKind, socket_path};
 use crate::control::command::Command;
 use crate::control::order::Order;
 use crate::control::pid_file::{self, Holder};
+use crate::util::wait_until;
 
 /// The timeout for connecting to the control socket, and for sending the request.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long to wait for a process that is stopped (SIGSTOP) to continue.
 const STOPPED_TIMEOUT: Duration = Duration::from_secs(1);
-/// The polling interval while waiting for a stopped (SIGSTOP) process to continue.
-const STOPPED_POLL: Duration = Duration::from_millis(50);
 /// After this time without a response, a command sends a test request on a second connection, to
 /// check whether the running process hangs.
 const PROBE_AFTER: Duration = Duration::from_secs(2);
@@ -30,8 +29,6 @@ const PROBE_AFTER: Duration = Duration::from_secs(2);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long the process may take to exit after its final response to `stop`.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
-/// The interval for polling the PID file while waiting for the process to exit.
-const EXIT_POLL: Duration = Duration::from_millis(20);
 /// The maximum length of a response line. It leaves room for the status of a group with health
 /// check results for 4,000 targets.
 const MAX_RESPONSE_BYTES: usize = 16 * 1024 * 1024;
@@ -357,32 +354,25 @@ fn wait_for_exit(
     let deadline = Instant::now() + EXIT_TIMEOUT;
     let mut rest = Lines::new(stream, MAX_RESPONSE_BYTES);
     while let Ok(Some(_)) = rest.next(Some(deadline)) {}
-    loop {
-        match pid_file::look(pid_path) {
-            // Keep waiting while the same process holds the lock. A different PID means that the
-            // process has exited and a new one has started.
-            Ok(Holder::Running { pid: found }) if found.is_none() || found == pid => {}
-            _ => return Ok(()),
-        }
-        if Instant::now() >= deadline {
-            let limit = EXIT_TIMEOUT;
-            return Err(RequestError::StillRunning { pid, limit });
-        }
-        thread::sleep(EXIT_POLL);
+    let has_exited = || match pid_file::look(pid_path) {
+        // Keep waiting while the same process holds the lock. A different PID means that the
+        // process has exited and a new one has started.
+        Ok(Holder::Running { pid: found }) => found.is_some() && found != pid,
+        _ => true,
+    };
+    let left = deadline.saturating_duration_since(Instant::now());
+    if !wait_until(left, has_exited) {
+        let limit = EXIT_TIMEOUT;
+        return Err(RequestError::StillRunning { pid, limit });
     }
+    Ok(())
 }
 
 /// Returns whether the process is stopped (SIGSTOP or a debugger) and does not continue within
 /// [`STOPPED_TIMEOUT`].
 fn stays_stopped(pid: Option<u32>) -> bool {
-    let deadline = Instant::now() + STOPPED_TIMEOUT;
-    while matches!(state_letter(pid), Some('T' | 't')) {
-        if Instant::now() >= deadline {
-            return true;
-        }
-        thread::sleep(STOPPED_POLL);
-    }
-    false
+    let is_stopped = || matches!(state_letter(pid), Some('T' | 't'));
+    !wait_until(STOPPED_TIMEOUT, || !is_stopped())
 }
 
 /// Describes why a process does not respond, based on its state in `/proc`.

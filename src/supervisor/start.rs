@@ -7,7 +7,7 @@
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use crossbeam_channel::Sender;
 
@@ -28,6 +28,7 @@ use crate::proxy::{self, InheritedListeners};
 use crate::stick_table::save;
 use crate::util::event_log::EventKind;
 use crate::util::state_file::{LockError, lock_path};
+use crate::util::wait_until;
 use crate::{cluster, health, stats};
 
 /// While the new process of an upgrade waits to rejoin the cluster, it checks at this interval
@@ -217,17 +218,14 @@ impl Supervisor {
     /// Waits until all nodes share the table again, so that `status` is healthy when the upgrade's command
     /// returns. With a short `no_quorum_after`, the nodes of a pair serve alone during an upgrade.
     fn await_reunion(&mut self) {
-        let deadline = Instant::now() + REUNION_TIMEOUT;
-        while self
-            .mode
-            .cluster()
-            .is_some_and(cluster::Cluster::is_reuniting)
-            && Instant::now() < deadline
-        {
-            if self.has_rejoined() {
-                std::thread::sleep(REJOIN_POLL);
+        wait_until(REUNION_TIMEOUT, || {
+            let cluster = self.mode.cluster();
+            let is_reuniting = cluster.is_some_and(cluster::Cluster::is_reuniting);
+            if is_reuniting {
+                self.has_rejoined();
             }
-        }
+            !is_reuniting
+        });
     }
 
     fn report_ready(&mut self, upgraded_from: Option<&str>) {

@@ -13,9 +13,8 @@ use super::systemd::{EXTEND_EVERY, STEP_TIMEOUT};
 use crate::control::order::{Order, PendingOrder};
 use crate::control::{self, EXIT_CONNECTIONS_CUT, Reply};
 use crate::proxy::End;
-use crate::util::counted;
-use crate::util::disk_watch;
 use crate::util::event_log::EventKind;
+use crate::util::{counted, disk_watch, wait_until};
 
 /// How often a stopping process checks whether all connections have ended.
 const POLL: Duration = Duration::from_millis(20);
@@ -61,7 +60,7 @@ impl Supervisor {
         if !all_ended {
             progress.step("stopping: cutting connections");
             self.proxy.cut_all(End::Shutdown);
-            self.await_cut();
+            wait_until(CUT_TIMEOUT, || self.proxy.connections() == 0);
         }
         let cut = self.proxy.view().ended(End::Shutdown) - cut_before;
         let cut = cut + unreachable.load(Ordering::Acquire);
@@ -201,13 +200,6 @@ impl Supervisor {
             }
         };
         self.service_manager.progress(&text);
-    }
-
-    fn await_cut(&self) {
-        let deadline = Instant::now() + CUT_TIMEOUT;
-        while self.proxy.connections() > 0 && Instant::now() < deadline {
-            std::thread::sleep(Duration::from_millis(1));
-        }
     }
 
     fn log_totals(&self) {

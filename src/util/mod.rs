@@ -35,7 +35,7 @@ pub(crate) fn stable_hash(text: &str) -> u64 {
 }
 
 /// Polls `condition` every 2 ms until it is true. Returns `false` if `timeout` passes first.
-pub(crate) fn wait_until(timeout: Duration, condition: impl Fn() -> bool) -> bool {
+pub(crate) fn wait_until(timeout: Duration, mut condition: impl FnMut() -> bool) -> bool {
     let deadline = Instant::now() + timeout;
     while !condition() {
         if Instant::now() >= deadline {

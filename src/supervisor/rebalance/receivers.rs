@@ -14,6 +14,7 @@ use crate::net::address::Port;
 use crate::proxy::generation::Generation;
 use crate::proxy::sockets::connector::{self, Progress, Source, Started};
 use crate::util::clock::Millis;
+use crate::util::wait_until;
 
 /// The number of test connects at a time. Their descriptors come from the process's reserve.
 const PROBES_AT_ONCE: usize = 64;
@@ -115,15 +116,11 @@ impl Probe<'_> {
     }
 
     fn connects(&self, socket: &OwnedFd, deadline: Instant) -> bool {
-        loop {
-            match connector::progress(socket, self.address, false) {
-                Progress::Pending if Instant::now() < deadline => {
-                    std::thread::sleep(Duration::from_millis(2))
-                }
-                progress => {
-                    return matches!(progress, Progress::Connected | Progress::ConnectedThenReset);
-                }
-            }
-        }
+        let mut progress = Progress::Pending;
+        wait_until(deadline.saturating_duration_since(Instant::now()), || {
+            progress = connector::progress(socket, self.address, false);
+            !matches!(progress, Progress::Pending)
+        });
+        matches!(progress, Progress::Connected | Progress::ConnectedThenReset)
     }
 }
