@@ -312,18 +312,26 @@ impl Lists {
             // A peer that still had the address after its arrival here must give it up itself.
             let is_free =
                 |silence| last_heard.is_none_or(|at| at <= arrival.at && at + silence <= now);
+            let loss = |list: &List, protocol| Loss {
+                address,
+                protocol,
+                owner: list.owner,
+                age: list.age + now.since(list.updated),
+                arrived: arrival.at,
+                pages: list.pages.clone(),
+            };
             if is_free(DEAD_FOR_UDP_AFTER) && !std::mem::replace(&mut arrival.is_udp_done, true) {
-                losses.extend(self.losses(address, Protocol::Udp, arrival.at, now));
+                losses.extend(self.lists_with(address).map(|it| loss(it, Protocol::Udp)));
             }
-            let of_tcp = self.losses(address, Protocol::Tcp, arrival.at, now);
             if is_free(DEAD_AFTER) && self.reset_after.is_some_and(|it| arrival.at + it <= now) {
-                losses.extend(of_tcp);
+                losses.extend(self.lists_with(address).map(|it| loss(it, Protocol::Tcp)));
                 self.forget(&[address]);
                 continue;
             }
             // The previous process cannot come back, so its connections need no wait.
             let is_dead = |owner| owner == Owner::PreviousProcess && last_heard.is_none();
-            losses.extend(of_tcp.filter(|it| is_dead(it.owner)));
+            let of_dead = self.lists_with(address).filter(|it| is_dead(it.owner));
+            losses.extend(of_dead.map(|it| loss(it, Protocol::Tcp)));
             for list in self.orphans.iter_mut().filter(|it| is_dead(it.owner)) {
                 list.addresses.remove(&address);
             }
@@ -332,29 +340,14 @@ impl Lists {
         losses
     }
 
-    fn losses(
-        &self,
-        address: IpAddr,
-        protocol: Protocol,
-        arrived: Millis,
-        now: Millis,
-    ) -> impl Iterator<Item = Loss> {
+    /// Returns the lists whose sessions at `address` this host may take for lost.
+    fn lists_with(&self, address: IpAddr) -> impl Iterator<Item = &List> {
         let is_anycast = self.own.anycast.contains(&address);
         // Return the newest lists last, so that their UDP sessions replace those of older lists.
         let lists = self.orphans.iter().rev().chain(self.peers.values());
-        lists
-            .filter(move |it| {
-                it.addresses.contains(&address)
-                    && !(is_anycast && it.owner != Owner::PreviousProcess)
-            })
-            .map(move |it| Loss {
-                address,
-                protocol,
-                owner: it.owner,
-                age: it.age + now.since(it.updated),
-                arrived,
-                pages: it.pages.clone(),
-            })
+        lists.filter(move |it| {
+            it.addresses.contains(&address) && !(is_anycast && it.owner != Owner::PreviousProcess)
+        })
     }
 
     fn drop_outdated(&mut self, now: Millis) {
