@@ -60,10 +60,18 @@ pub(super) struct Run {
     in_use: HashSet<Key>,
     /// The clients whose connections the run has closed. A later plan still counts them as connected.
     closed: HashSet<Key>,
-    /// The number of each group's clients before and after the moves so far: of all, and of the connected ones.
-    loads: HashMap<StickId, [(u64, u64); 2]>,
+    /// Each group's clients before the first move.
+    before: HashMap<StickId, Load>,
+    /// Each group's clients after the moves so far.
+    after: HashMap<StickId, Load>,
     moved: u64,
     notes: BTreeSet<String>,
+}
+
+#[derive(Clone, Copy, Default)]
+struct Load {
+    clients: usize,
+    connected: usize,
 }
 
 impl Run {
@@ -108,11 +116,12 @@ impl Run {
 
     fn count(&mut self, done: &Move) {
         let is_connected = done.client.connections > 0;
-        for kind in 0..=usize::from(is_connected) {
-            let from = &mut self.loads.entry(done.from).or_default()[kind].1;
-            *from = from.saturating_sub(1);
-            self.loads.entry(done.to).or_default()[kind].1 += 1;
-        }
+        let from = self.after.entry(done.from).or_default();
+        from.clients = from.clients.saturating_sub(1);
+        from.connected = from.connected.saturating_sub(is_connected.into());
+        let to = self.after.entry(done.to).or_default();
+        to.clients += 1;
+        to.connected += usize::from(is_connected);
         self.moved += 1;
         self.closed
             .extend(is_connected.then(|| done.client.key.clone()));
@@ -146,18 +155,11 @@ impl Run {
         } else {
             "moved"
         };
-        let (
-            Plan {
-                moves,
-                busy,
-                unplaced,
-            },
-            failed,
-        ) = (&self.plan, self.failures);
+        let (plan, failed) = (&self.plan, self.failures);
         let text = format!(
             "{} {verb}, {} cannot move",
             counted(self.moved, "client"),
-            busy + unplaced + failed
+            plan.busy + plan.unplaced + failed
         );
         let mut shown = Vec::from_iter(
             groups
@@ -166,13 +168,13 @@ impl Run {
         );
         shown.sort_by_cached_key(|it| (!it.settings.is_numbered()).then(|| it.label()));
         let mut lines = Vec::from_iter(shown.into_iter().map(|group| {
-            let [(before, after), (were_connected, connected)] =
-                self.loads.get(&group.stick_id).copied().unwrap_or_default();
+            let [before, after] = [&self.before, &self.after]
+                .map(|it| it.get(&group.stick_id).copied().unwrap_or_default());
             let remark = self.remark(group, now).map(|it| format!(" ({it})"));
+            let (title, remark) = (group.title(), remark.unwrap_or_default());
             format!(
-                "{}: {before} -> {after} clients{}; {were_connected} -> {connected} connected",
-                group.title(),
-                remark.unwrap_or_default()
+                "{title}: {} -> {} clients{remark}; {} -> {} connected",
+                before.clients, after.clients, before.connected, after.connected
             )
         }));
         let why_busy = match self.options.idle.as_secs_f64() {
@@ -186,9 +188,9 @@ impl Run {
                 self.closed.len() as u64,
                 "with open connections, which the move closes".to_owned(),
             ),
-            (*busy, why_busy),
+            (plan.busy, why_busy),
             (
-                *unplaced,
+                plan.unplaced,
                 "without a group that is Up, suits them and has room".to_owned(),
             ),
             (
@@ -196,7 +198,7 @@ impl Run {
                 "became active meanwhile, or their groups changed; repeat the command".to_owned(),
             ),
             (
-                moves.len() as u64,
+                plan.moves.len() as u64,
                 "more would move without --limit".to_owned(),
             ),
         ];
@@ -248,12 +250,9 @@ impl Supervisor {
         }
         let (text, mut lines) = run.report(&self.proxy.in_force().groups, self.clock.now());
         if !run.options.dry_run {
-            log::info!("sticks rebalance: {text}");
-            self.event_log.note(
-                EventKind::Operator,
-                false,
-                format!("sticks rebalance: {text}"),
-            );
+            let event = format!("sticks rebalance: {text}");
+            log::info!("{event}");
+            self.event_log.note(EventKind::Operator, false, event);
             lines.extend(self.save_sticks());
         }
         reply.done(text, lines);
@@ -303,7 +302,8 @@ impl Supervisor {
             receivers: Receivers::default(),
             failures: 0,
             in_use: HashSet::new(),
-            loads: HashMap::new(),
+            before: HashMap::new(),
+            after: HashMap::new(),
             moved: 0,
             closed: HashSet::new(),
             notes: named.filter_map(|it| why_skipped(it)).collect(),
@@ -357,9 +357,10 @@ impl Supervisor {
         if run.plans == 0 {
             for (&id, all) in &clients {
                 let connected = all.iter().filter(|it| it.connections > 0).count();
-                run.loads
-                    .insert(id, [all.len(), connected].map(|it| (it as u64, it as u64)));
+                let clients = all.len();
+                run.before.insert(id, Load { clients, connected });
             }
+            run.after.clone_from(&run.before);
         }
         run.receivers = Receivers::probe(&generation, &run.services, now);
         run.planned_for = run.circumstances(&generation);
