@@ -5,7 +5,6 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use nix::ifaddrs::getifaddrs;
 use tcpffee_raft::ids::NodeId;
 use tcpffee_raft::store::{self, StoreError};
 
@@ -14,6 +13,7 @@ use super::peers::{literal_address, peer_names};
 use super::raft_group::RaftGroup;
 use crate::config::{Environment, MacAddress, PeerSettings, ProcessSettings};
 use crate::net::resolve::{Resolver, Use};
+use crate::net::sys;
 
 /// How long to wait for the first DNS lookups of the peers' host names.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
@@ -60,7 +60,7 @@ pub(crate) fn own_id_by_host(
     }
     let (names, hosts) = (Resolver::new(Box::new(|_| ())), peer_names(config));
     names.set_uses(hosts.iter().map(|it| (it.clone(), Use::Changing)).collect());
-    let lookup = |host: &str| names.get(host).map(|it| it.addresses()).unwrap_or_default();
+    let lookup = |host: &str| names.addresses_of(host);
     hosts.iter().for_each(|host| drop(lookup(host)));
     names.resolve_first(LOOKUP_TIMEOUT);
     let stored = stored_id(environment);
@@ -184,20 +184,9 @@ fn is_same_name(one: &str, other: &str) -> bool {
 
 impl Own {
     fn find(config: &ProcessSettings) -> Own {
-        let interfaces = getifaddrs()
-            .into_iter()
-            .flatten()
-            .filter_map(|it| it.address);
-        let addresses = interfaces.filter_map(|it| {
-            let ipv4 = it.as_sockaddr_in().map(|it| it.ip().into());
-            ipv4.or_else(|| Some(it.as_sockaddr_in6()?.ip().into()))
-        });
         Own {
-            hostname: rustix::system::uname()
-                .nodename()
-                .to_string_lossy()
-                .into_owned(),
-            addresses: addresses.collect(),
+            hostname: sys::host_name(),
+            addresses: sys::interface_addresses().unwrap_or_default(),
             bound: config
                 .raft_sockets
                 .with_keys()

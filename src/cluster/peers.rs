@@ -140,12 +140,7 @@ pub(super) fn check_reachable(
 /// Returns the IP addresses of a peer. Addresses in the same family as this node's `own` socket
 /// come first, because the peer most likely listens on that family too.
 fn ips_of(peer: &PeerSettings, own: SocketAddr, names: &Resolver) -> Vec<IpAddr> {
-    let of_name = || {
-        names
-            .get(&peer.host)
-            .map(|name| name.addresses())
-            .unwrap_or_default()
-    };
+    let of_name = || names.addresses_of(&peer.host);
     let mut ips = literal_address(&peer.host).map_or_else(of_name, |ip| vec![ip]);
     ips.sort_by_key(|ip| ip.to_canonical().is_ipv4() != own.is_ipv4());
     ips

@@ -33,7 +33,6 @@ mod test_support;
 
 use std::collections::HashMap;
 use std::io;
-use std::net::IpAddr;
 use std::path::Path;
 use std::sync::Arc;
 use std::thread::JoinHandle;
@@ -210,7 +209,7 @@ impl Prepared {
         let votes = dependencies.votes.take();
         let mut checks = self.checks;
         let names = Arc::clone(&dependencies.names);
-        checks.follow_names(|host| addresses_of(&names, host));
+        checks.follow_names(|host| names.addresses_of(host));
         let checks = Arc::new(SharedChecks::new(checks));
         let votes = votes.map(|votes| votes.start(&checks, &dependencies));
         let votes = votes.transpose()?;
@@ -248,7 +247,7 @@ impl Health {
         let plan = plan.into();
         let writer = self.checks.write();
         let mut next = writer.checks().for_plan(&plan);
-        next.follow_names(|host| addresses_of(&self.names, host));
+        next.follow_names(|host| self.names.addresses_of(host));
         if let Some(votes) = &self.votes {
             votes.shared.apply_to(&mut next);
         }
@@ -273,7 +272,7 @@ impl Health {
     /// once if its name now leads to an unchecked server. Call this before clients are sent to the
     /// new addresses.
     pub(crate) fn follow_names(&self) {
-        let lookup = |host: &str| addresses_of(&self.names, host);
+        let lookup = |host: &str| self.names.addresses_of(host);
         self.checks.write().checks().follow_names(lookup);
         // Ignore the result: sending cannot fail, because the scheduler runs until `Health` is
         // dropped.
@@ -345,9 +344,4 @@ impl Reload<'_> {
 pub fn descriptors(plan: &Plan, limit: usize) -> usize {
     let most = MAX_THREADS.min(limit / DESCRIPTOR_SHARE);
     plan.target_count().min(most)
-}
-
-fn addresses_of(names: &Resolver, host: &str) -> Vec<IpAddr> {
-    let name = names.get(host).ok();
-    name.map(|name| name.addresses()).unwrap_or_default()
 }

@@ -295,7 +295,7 @@ impl Scheduler {
             TargetAddr::Socket(address) => vec![*address],
             TargetAddr::Unix(path) => return Ok(vec![Endpoint::Unix(path.clone())]),
             TargetAddr::Name { host, port } => {
-                let ips = super::addresses_of(&self.names, host);
+                let ips = self.names.addresses_of(host);
                 let with_port = |ip| SocketAddr::new(ip, *port);
                 ips.into_iter().map(with_port).collect()
             }

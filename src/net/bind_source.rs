@@ -15,7 +15,7 @@ use rustix::net::{SocketFlags, SocketType};
 
 use crate::config::{ProcessSettings, ServiceSettings, common_prefix};
 use crate::net::address::family;
-use crate::net::fault::{Fault, route_socket};
+use crate::net::fault::{Fault, is_link_local, route_socket};
 use crate::net::sys;
 use crate::util::locks::Lock;
 use crate::util::split_mix::mix;
@@ -278,10 +278,9 @@ pub(crate) fn source_besides(avoided: &[IpAddr], target: SocketAddr) -> Option<I
     let chosen = usual_source(target)?;
     avoided.iter().find(|&&it| it == chosen)?;
     let is_usable = |ip: &IpAddr| {
-        let is_link_local = matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local());
         ip.is_ipv4() == target.is_ipv4()
             && !ip.is_loopback()
-            && !is_link_local
+            && !is_link_local(*ip)
             && !avoided.contains(ip)
     };
     sys::interface_addresses()

@@ -85,7 +85,7 @@ fn has_source_towards(target: SocketAddr) -> bool {
     connected != Err(Errno::ADDRNOTAVAIL)
 }
 
-fn is_link_local(ip: IpAddr) -> bool {
+pub(crate) fn is_link_local(ip: IpAddr) -> bool {
     matches!(ip, IpAddr::V6(v6) if v6.is_unicast_link_local())
 }
 

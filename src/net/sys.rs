@@ -1,10 +1,11 @@
 //! System calls that no safe wrapper offers.
 
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::os::fd::{AsFd, AsRawFd};
 use std::time::Duration;
 
+use nix::sys::socket::SockaddrStorage;
 use rustix::io::Errno;
 
 /// Returns how many bytes in the socket's send queue the peer has not acknowledged yet (`SIOCOUTQ`,
@@ -189,53 +190,25 @@ pub fn interface_addresses() -> io::Result<Vec<IpAddr>> {
 
 /// Returns the IP addresses of all interfaces of this host, each with its network's prefix length.
 pub(crate) fn interface_networks() -> io::Result<Vec<(IpAddr, u8)>> {
-    let mut list: *mut libc::ifaddrs = std::ptr::null_mut();
-    // SAFETY: getifaddrs writes a pointer to a list that it allocates.
-    if unsafe { libc::getifaddrs(&raw mut list) } < 0 {
-        return Err(io::Error::last_os_error());
-    }
-    let mut addresses = Vec::new();
-    let mut at = list;
-    while !at.is_null() {
-        // SAFETY: `at` is a node of the list, which lives until freeifaddrs below.
-        let node = unsafe { &*at };
-        // SAFETY: `ifa_addr` and `ifa_netmask` are each null or point to a socket address whose
-        // size fits its family.
-        let [address, mask] = [node.ifa_addr, node.ifa_netmask].map(|it| unsafe { address_of(it) });
-        let prefix = mask.map_or(0, |mask| match mask {
+    let networks = nix::ifaddrs::getifaddrs()?.filter_map(|interface| {
+        let prefix = ip_of(interface.netmask).map_or(0, |mask| match mask {
             IpAddr::V4(it) => it.to_bits().count_ones(),
             IpAddr::V6(it) => it.to_bits().count_ones(),
         });
-        addresses.extend(address.map(|it| (it, prefix as u8)));
-        at = node.ifa_next;
-    }
-    // SAFETY: the list came from getifaddrs and is not used afterwards.
-    unsafe { libc::freeifaddrs(list) };
-    Ok(addresses)
+        Some((ip_of(interface.address)?, prefix as u8))
+    });
+    Ok(networks.collect())
 }
 
-/// Returns the IP address in a socket address, or `None` for a null pointer or a non-IP family.
-///
-/// # Safety
-/// `address` is null or points to a socket address whose size fits its family.
-unsafe fn address_of(address: *const libc::sockaddr) -> Option<IpAddr> {
-    if address.is_null() {
-        return None;
-    }
-    // SAFETY: `address` is not null, and every socket address begins with its family.
-    match i32::from(unsafe { (*address).sa_family }) {
-        libc::AF_INET => {
-            // SAFETY: the family is AF_INET, so `address` points to a sockaddr_in.
-            let v4 = unsafe { &*address.cast::<libc::sockaddr_in>() };
-            Some(IpAddr::V4(Ipv4Addr::from(v4.sin_addr.s_addr.to_ne_bytes())))
-        }
-        libc::AF_INET6 => {
-            // SAFETY: the family is AF_INET6, so `address` points to a sockaddr_in6.
-            let v6 = unsafe { &*address.cast::<libc::sockaddr_in6>() };
-            Some(IpAddr::V6(Ipv6Addr::from(v6.sin6_addr.s6_addr)))
-        }
-        _ => None,
-    }
+/// Returns an interface's address or netmask as an IP address, if it is one.
+pub(crate) fn ip_of(address: Option<SockaddrStorage>) -> Option<IpAddr> {
+    let ipv4 = address?.as_sockaddr_in().map(|it| it.ip().into());
+    ipv4.or_else(|| Some(address?.as_sockaddr_in6()?.ip().into()))
+}
+
+pub(crate) fn host_name() -> String {
+    let system = rustix::system::uname();
+    system.nodename().to_string_lossy().into_owned()
 }
 
 /// Sets close-on-exec on all descriptors except stdin, stdout and stderr, so that programs started

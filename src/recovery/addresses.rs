@@ -11,6 +11,9 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::net::netlink::SocketAddrNetlink;
 use rustix::net::{AddressFamily, RecvFlags, SocketFlags, SocketType};
 
+use crate::net::fault::is_link_local;
+use crate::net::sys::ip_of;
+
 /// The maximum number of the kernel's notifications that are read at a time.
 const MAX_NOTIFICATIONS: usize = 1024;
 
@@ -31,17 +34,7 @@ impl OwnAddresses {
 pub(super) fn read() -> io::Result<OwnAddresses> {
     let mut own = OwnAddresses::default();
     for interface in nix::ifaddrs::getifaddrs()? {
-        let v4 = interface
-            .address
-            .and_then(|it| Some(it.as_sockaddr_in()?.ip()));
-        let v6 = interface
-            .address
-            .and_then(|it| Some(it.as_sockaddr_in6()?.ip()));
-        let v6 = v6.filter(|it| !it.is_unicast_link_local());
-        let ip = v4
-            .map(IpAddr::V4)
-            .or(v6.map(IpAddr::V6))
-            .filter(|it| !it.is_loopback());
+        let ip = ip_of(interface.address).filter(|&it| !it.is_loopback() && !is_link_local(it));
         let is_dummy = interface.flags.contains(InterfaceFlags::IFF_NOARP)
             && !interface.flags.contains(InterfaceFlags::IFF_MULTICAST);
         own.all.extend(ip);

@@ -132,7 +132,7 @@ impl Supervisor {
                 SharedStatus::new(it.health.status(), "")
             }))
         };
-        let lookup = |host: &str| super::addresses_of(&self.names, host);
+        let lookup = |host: &str| self.names.addresses_of(host);
         Generation::new(old.number + 1, config, &registry, &health, &lookup)
     }
 

@@ -54,7 +54,7 @@ use crate::util::state_file::PathLock;
 use crate::util::watched_loops::WatchedLoop;
 use groups::GroupManager;
 use mode::Mode;
-use names::{addresses_of, host_names, look_up_names};
+use names::{host_names, look_up_names};
 use orders::Report;
 use process::RunningProcess;
 use systemd::ServiceManager;
@@ -259,9 +259,8 @@ impl Supervisor {
     /// peers.
     fn refresh_targets(&mut self) {
         self.health.follow_names();
-        let names = Arc::clone(&self.names);
         self.proxy
-            .refresh_targets(&|host| addresses_of(&names, host));
+            .refresh_targets(&|host| self.names.addresses_of(host));
         self.mode.refresh_peers(&self.proxy.in_force().config);
     }
 }

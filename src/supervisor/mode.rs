@@ -155,10 +155,7 @@ impl Mode {
     /// by its id and the size of the cluster.
     pub fn node_name(&self, config: &ProcessSettings) -> String {
         match self {
-            Mode::Standalone { .. } => {
-                let system = rustix::system::uname();
-                system.nodename().to_string_lossy().into_owned()
-            }
+            Mode::Standalone { .. } => crate::net::sys::host_name(),
             Mode::Clustered(cluster) => crate::util::node_hosts::with_hosts(format!(
                 "{} of a cluster of {}",
                 cluster.id(),

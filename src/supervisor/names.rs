@@ -2,7 +2,6 @@
 //! peers.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
 use std::time::Duration;
 
 use crate::cluster;
@@ -97,9 +96,4 @@ fn look_up(names: &Resolver, uses: &BTreeMap<String, Use>) -> Vec<String> {
         }
     }
     names.resolve_first(FIRST_LOOKUP_TIMEOUT)
-}
-
-pub(super) fn addresses_of(names: &Resolver, host: &str) -> Vec<IpAddr> {
-    let name = names.get(host).ok();
-    name.map(|name| name.addresses()).unwrap_or_default()
 }

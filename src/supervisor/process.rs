@@ -7,7 +7,7 @@ use std::sync::Arc;
 use log::Level;
 
 use super::groups::{Cause, GroupManager, Process};
-use super::{ORDER_TIMEOUT, Supervisor, addresses_of, check_plan};
+use super::{ORDER_TIMEOUT, Supervisor, check_plan};
 use crate::config::{GroupId, ProcessSettings};
 use crate::groups::saved_groups::GroupUpdate;
 use crate::groups::{Group, Groups};
@@ -40,7 +40,7 @@ impl Process for RunningProcess<'_> {
         config: ProcessSettings,
         groups: &GroupUpdate,
     ) -> Result<(), String> {
-        let lookup = |host: &str| addresses_of(self.names, host);
+        let lookup = |host: &str| self.names.addresses_of(host);
         if cause == Cause::StickIds {
             self.health.set_cluster_ids(groups.cluster_ids());
             self.proxy.refresh_targets(&lookup);

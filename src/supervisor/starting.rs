@@ -12,7 +12,7 @@ use super::groups::{GroupManager, discover_at_start};
 use super::mode::PreparedMode;
 use super::systemd::watchdog::Watchdog;
 use super::verdicts::Failover;
-use super::{Launch, StartError, Supervisor, addresses_of, check_plan};
+use super::{Launch, StartError, Supervisor, check_plan};
 use crate::cluster::{self, Cluster};
 use crate::config::Presence;
 use crate::config::{Environment, ProcessSettings};
@@ -190,7 +190,7 @@ impl<'a> Starting<'a> {
             of: &|id| plan.status(id),
             descriptors: health::descriptors(plan, self.descriptor_limit),
         };
-        let lookup = |host: &str| addresses_of(&self.parts.names, host);
+        let lookup = |host: &str| self.parts.names.addresses_of(host);
         let proxy = Proxy::open(config.clone(), parts, checks, &lookup)?;
         let statistics_server = statistics_listener.try_clone().and_then(|listener| {
             let directory = run_directory(environment);

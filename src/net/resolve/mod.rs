@@ -188,6 +188,11 @@ impl Resolver {
         self.get_or_add(host, &[])
     }
 
+    /// Returns the addresses that are known for `host` now, without waiting for a look-up.
+    pub(crate) fn addresses_of(&self, host: &str) -> Vec<IpAddr> {
+        self.get(host).map(|it| it.addresses()).unwrap_or_default()
+    }
+
     /// Works like [`Resolver::get`], but a new name starts with the addresses `known` from another
     /// process. Those addresses apply until a look-up succeeds, and `resolve_first` does not wait
     /// for the name.

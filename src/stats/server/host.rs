@@ -94,9 +94,8 @@ impl HostNames {
     /// Reads the host name from the kernel. [`HostNames::look_up`] adds the fully qualified name
     /// later.
     pub fn new() -> HostNames {
-        let uname = rustix::system::uname();
         HostNames {
-            short: uname.nodename().to_string_lossy().into_owned(),
+            short: crate::net::sys::host_name(),
             full: Arc::default(),
             next_look_up: None,
         }

@@ -27,7 +27,7 @@ use crate::net::resolve::Resolver;
 use crate::proxy::{self, Adoption, InheritedListeners, Proxy};
 use crate::stats::HandedStatistics;
 use crate::stick_table::{Table, TableCopy};
-use crate::supervisor::{addresses_of, host_names, look_up_names};
+use crate::supervisor::{host_names, look_up_names};
 use crate::util::clock::Clock;
 use crate::util::event_log::EventLog;
 use crate::util::state_file::lock_file_path;
@@ -185,7 +185,7 @@ impl OldProcess {
         look_up_names(names, config);
         let missing = || {
             let mut needed = hosts.intersection(&self.about.resolved);
-            needed.find(|host| addresses_of(names, host).is_empty())
+            needed.find(|host| names.addresses_of(host).is_empty())
         };
         if missing().is_some() {
             names.resolve_first(SLOW_LOOKUP_TIMEOUT);

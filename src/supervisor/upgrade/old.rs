@@ -25,7 +25,7 @@ use crate::control::{
 use crate::net::channel::{Channel, Outgoing, invalid, is_closed};
 use crate::proxy;
 use crate::supervisor::systemd::{STEP_TIMEOUT, ServiceManager};
-use crate::supervisor::{Ending, Supervisor, addresses_of, host_names};
+use crate::supervisor::{Ending, Supervisor, host_names};
 use crate::util::counted;
 use crate::util::disk_watch::{self, DiskTrouble, HANGS_AFTER, SLOW_SYNC};
 use crate::util::event_log::EventKind;
@@ -251,7 +251,7 @@ impl Supervisor {
         let (config, workers) = (&generation.config, self.proxy.workers());
         let node = self.mode.cluster().map(|cluster| cluster.id().to_string());
         let known = |host: String| {
-            let addresses = addresses_of(&self.names, &host);
+            let addresses = self.names.addresses_of(&host);
             (!addresses.is_empty()).then_some((host, addresses))
         };
         let addresses: BTreeMap<_, _> = host_names(config).into_iter().filter_map(known).collect();
