@@ -17,7 +17,7 @@ use crate::groups::{GroupRegistry, SharedStatus, Status};
 use crate::logging;
 use crate::proxy::generation::Generation;
 use crate::supervisor::{files, preflight};
-use crate::util::counted;
+use crate::util::{counted, joined};
 
 /// Checks the configuration in the same way as a reload. Prints a summary to standard output, or
 /// all errors to standard error.
@@ -268,11 +268,6 @@ fn optional_rows(file: &ProcessSettings, config: &ServiceSettings) -> Vec<(&'sta
 fn peers(config: &ProcessSettings) -> Option<(&'static str, String)> {
     let hosts: Vec<&str> = config.peers.iter().map(|peer| peer.host.as_str()).collect();
     (!hosts.is_empty()).then(|| ("peers", joined(&hosts)))
-}
-
-fn joined(values: &[impl Display]) -> String {
-    let shown: Vec<String> = values.iter().map(ToString::to_string).collect();
-    shown.join(", ")
 }
 
 fn first_of(values: &[impl Display]) -> String {

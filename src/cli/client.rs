@@ -14,7 +14,7 @@ use crate::config::environment::Instance;
 use crate::control::command::Command;
 use crate::control::pid_file::{self, Holder};
 use crate::control::{self, Response, ResponseKind, UNKNOWN_COMMAND};
-use crate::util::shell_word;
+use crate::util::{joined, shell_word};
 
 /// The hint that is printed if the running process does not recognise a command.
 const OLDER_PROCESS: &str = "the running process may be an older version without this command; restart \
@@ -183,8 +183,7 @@ fn may_be_running(pid_path: &Path) -> bool {
 fn running_instances() -> Option<String> {
     let mut instances = Instance::with_runtime_dir();
     instances.retain(|instance| may_be_running(&instance.pid_path()));
-    let names: Vec<String> = instances.iter().map(Instance::to_string).collect();
-    (!names.is_empty()).then(|| format!("running instances, for --name: {}", names.join(", ")))
+    (!instances.is_empty()).then(|| format!("running instances, for --name: {}", joined(instances)))
 }
 
 /// Inserts `options` between `tcpffee` and the subcommand, in every command that appears in `text`.

@@ -13,7 +13,7 @@ use crate::config::StateDir;
 use crate::control::command::Command;
 use crate::control::order::{Order, time};
 use crate::stats::remaining::Remaining;
-use crate::util::{counted, shell_word};
+use crate::util::{counted, joined, shell_word};
 
 /// The pause between two polls of the draining group during `drain --wait`.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -172,10 +172,7 @@ fn summary(left: &Remaining) -> Option<String> {
         } else {
             ""
         };
-        text += &format!(
-            ": {}{more}",
-            Vec::from_iter(left.clients.iter().map(|it| escaped(it))).join(", ")
-        );
+        text += &format!(": {}{more}", escaped(&joined(&left.clients)));
     }
     Some([&[text][..], &left.doubts].concat().join("; "))
 }

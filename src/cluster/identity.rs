@@ -4,6 +4,7 @@
 use tcpffee_raft::ids::NodeId;
 
 use crate::config::{MacAddress, PeerSettings, interface_macs};
+use crate::util::joined;
 
 /// The MAC addresses by which this node is found among the peers.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -28,7 +29,7 @@ pub enum NodeIdError {
     #[error(
         "none of the [[peers]] is this node: {}, but the peers have {}; correct mac_address in this \
          node's entry, or set TCPFFEE_MAC_ADDRESS to it",
-        found(.own), listed(.peers)
+        found(.own), joined(.peers)
     )]
     NoPeer {
         /// This node's MAC addresses.
@@ -76,7 +77,7 @@ pub enum NodeIdError {
     #[error(
         "more than one of the [[peers]] is this node, {}: {}; remove all but one, or set \
          TCPFFEE_MAC_ADDRESS to the mac_address of the right one",
-        listed(.peers), found(.own)
+        joined(.peers), found(.own)
     )]
     SeveralPeers {
         /// This node's MAC addresses.
@@ -148,13 +149,8 @@ fn found(own: &LocalMacs) -> String {
         LocalMacs::Interfaces(found) if found.is_empty() => {
             "its network interfaces have no MAC address".to_owned()
         }
-        LocalMacs::Interfaces(found) => format!("its network interfaces have {}", listed(found)),
+        LocalMacs::Interfaces(found) => format!("its network interfaces have {}", joined(found)),
     }
-}
-
-fn listed(addresses: &[MacAddress]) -> String {
-    let texts: Vec<String> = addresses.iter().map(ToString::to_string).collect();
-    texts.join(", ")
 }
 
 #[cfg(test)]

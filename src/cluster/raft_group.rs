@@ -256,10 +256,7 @@ pub(super) fn shared_settings(config: &ProcessSettings, key_type: KeyType) -> Sh
     // Raft log.
     let (shape, top_level) = (KeyShape::of(config, key_type), config.top_level());
     let list = |networks: &[IpNetwork]| {
-        let mut networks: Vec<String> = networks
-            .iter()
-            .map(|network| format!("{}/{}", network.address, network.prefix))
-            .collect();
+        let mut networks: Vec<String> = networks.iter().map(ToString::to_string).collect();
         networks.sort_unstable();
         (!networks.is_empty()).then(|| networks.join(", "))
     };

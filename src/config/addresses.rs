@@ -85,14 +85,10 @@ pub fn show_ports(ports: impl IntoIterator<Item = u16>) -> String {
             _ => ranges.push((port, port)),
         }
     }
-    let shown: Vec<String> = ranges
-        .iter()
-        .map(|(first, last)| match last - first {
-            0 => first.to_string(),
-            _ => format!("{first}-{last}"),
-        })
-        .collect();
-    shown.join(", ")
+    crate::util::joined(ranges.iter().map(|(first, last)| match last - first {
+        0 => first.to_string(),
+        _ => format!("{first}-{last}"),
+    }))
 }
 
 /// A host without a port.

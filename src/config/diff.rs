@@ -16,6 +16,7 @@ use super::service_settings::ServiceSettings;
 use super::services::ServiceId;
 use super::settings::ProcessSettings;
 use super::value::Setting;
+use crate::util::joined;
 
 impl ProcessSettings {
     /// Returns the path and value of every setting except the top level's `ports`. Secrets are
@@ -446,10 +447,7 @@ fn summary(settings: Vec<Setting>) -> String {
     let set = settings
         .iter()
         .filter(|setting| setting.value.is_some() && setting.shown != "none");
-    let parts: Vec<String> = set
-        .map(|setting| format!("{} {}", setting.key.name(), setting.shown))
-        .collect();
-    parts.join(", ")
+    joined(set.map(|setting| format!("{} {}", setting.key.name(), setting.shown)))
 }
 
 #[cfg(test)]

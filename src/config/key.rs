@@ -236,11 +236,7 @@ impl ValueType {
 /// Formats words as a list of TOML strings, such as `"v1", "v2"`. `mark` is put before and after
 /// each string, for example a backtick for Markdown.
 fn list_of_words(words: &[&str], mark: &str) -> String {
-    let quoted: Vec<String> = words
-        .iter()
-        .map(|word| format!("{mark}\"{word}\"{mark}"))
-        .collect();
-    quoted.join(", ")
+    crate::util::joined(words.iter().map(|word| format!("{mark}\"{word}\"{mark}")))
 }
 
 /// Formats a number of thousandths as a decimal number: 1500 becomes `1.5`, and 5000 becomes `5`.

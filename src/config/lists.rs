@@ -14,6 +14,7 @@ use super::client_key::ClientPattern;
 use super::mac_address::MacAddress;
 use super::table::{Entry, Table};
 use super::value::{Show, Value, show_as_displayed};
+use crate::util::joined;
 
 show_as_displayed!(SocketAddr, MacAddress);
 
@@ -339,8 +340,3 @@ show_lists_of!(
     IpRange,
     HostPattern
 );
-
-fn joined(values: &[impl Display]) -> String {
-    let shown: Vec<String> = values.iter().map(ToString::to_string).collect();
-    shown.join(", ")
-}

@@ -6,7 +6,7 @@ use regex_lite::{Regex, RegexBuilder};
 
 use super::table::Entry;
 use super::value::{Show, Value};
-use crate::util::counted;
+use crate::util::{counted, joined};
 
 /// The maximum number of steps in one health check.
 const MAX_STEPS: usize = 32;
@@ -236,7 +236,6 @@ impl Show for Vec<Step> {
     }
 
     fn excerpt(&self) -> Option<String> {
-        let steps: Vec<String> = self.iter().map(Step::to_string).collect();
-        Some(format!("[{}]", steps.join(", ")))
+        Some(format!("[{}]", joined(self)))
     }
 }

@@ -28,7 +28,7 @@ use crate::proxy::{self, InheritedListeners};
 use crate::stick_table::save;
 use crate::util::event_log::EventKind;
 use crate::util::state_file::{LockError, lock_path};
-use crate::util::wait_until;
+use crate::util::{joined, wait_until};
 use crate::{cluster, health, stats};
 
 /// While the new process of an upgrade waits to rejoin the cluster, it checks at this interval
@@ -255,22 +255,16 @@ fn ready_line(generation: &Generation, workers: usize, mode: &Mode) -> String {
         return format!("tcpffee {version} ready: node {node}, a witness");
     }
     let service = |service: &Arc<ServiceSettings>| {
-        let addresses: Vec<String> = service.bind_addrs.iter().map(ToString::to_string).collect();
+        let addresses = joined(&service.bind_addrs);
         let name = service.name.as_ref().map(|name| format!(" for {name}"));
         let ports = Port::show(Port::of_service(service));
-        (!ports.is_empty()).then(|| {
-            format!(
-                "{} ports {ports}{}",
-                addresses.join(", "),
-                name.unwrap_or_default()
-            )
-        })
+        (!ports.is_empty())
+            .then(|| format!("{addresses} ports {ports}{}", name.unwrap_or_default()))
     };
     let services: Vec<String> = config.services.iter().filter_map(service).collect();
-    let groups: Vec<String> = generation.groups.iter().map(Group::label).collect();
     format!(
         "tcpffee {version} ready: node {node}, {workers} workers, listening on {}, groups {}",
         services.join("; "),
-        groups.join(", "),
+        joined(generation.groups.iter().map(Group::label)),
     )
 }

@@ -46,6 +46,11 @@ pub(crate) fn wait_until(timeout: Duration, mut condition: impl FnMut() -> bool)
     true
 }
 
+/// Joins all items with commas.
+pub(crate) fn joined(items: impl IntoIterator<Item: ToString>) -> String {
+    listed(items, usize::MAX)
+}
+
 /// Joins the first `most` items with commas, and counts the rest, as in `a, b, and 7 more`.
 pub(crate) fn listed(items: impl IntoIterator<Item: ToString>, most: usize) -> String {
     let mut items = items.into_iter();

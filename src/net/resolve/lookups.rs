@@ -10,6 +10,7 @@ use std::time::Instant;
 use super::pool::Pool;
 use super::{Change, DISCOVERY_INTERVAL, Entry, ResolvedName, Shared, Table, Use};
 use crate::util::clock::Clock;
+use crate::util::joined;
 use crate::util::locks::{Lock, ignore_poison};
 
 /// Maximum number of idle resolver threads. Further idle threads exit.
@@ -213,9 +214,8 @@ fn warn_unresolved(entry: &Entry, before: &[IpAddr], error: &io::Error, clock: C
             [] => log::warn!(
                 "cannot resolve {host}: {error}; its targets are not used until it is resolved{left_out}"
             ),
-            [ip] => log::warn!("cannot resolve {host}: {error}; still using {ip}{left_out}"),
             ips => {
-                let ips = shown(ips);
+                let ips = joined(ips);
                 log::warn!("cannot resolve {host}: {error}; still using {ips}{left_out}");
             }
         }
@@ -224,12 +224,7 @@ fn warn_unresolved(entry: &Entry, before: &[IpAddr], error: &io::Error, clock: C
 
 fn log_change(Change { host, from, to }: &Change) {
     match from.as_slice() {
-        [] => log::info!("{host} is {}", shown(to)),
-        from => log::info!("{host} has moved from {} to {}", shown(from), shown(to)),
+        [] => log::info!("{host} is {}", joined(to)),
+        from => log::info!("{host} has moved from {} to {}", joined(from), joined(to)),
     }
-}
-
-pub(super) fn shown(ips: &[IpAddr]) -> String {
-    let shown: Vec<String> = ips.iter().map(IpAddr::to_string).collect();
-    shown.join(", ")
 }
