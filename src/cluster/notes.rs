@@ -22,6 +22,7 @@ use crate::proxy::generation::Generation;
 use crate::stick_table::{Cursor, ImportedStick};
 use crate::util::disk_watch::{self, DiskTrouble};
 use crate::util::locks::Lock;
+use crate::util::threads;
 
 /// The interval at which a note is repeated, while its cause lasts.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -157,10 +158,8 @@ impl Notes {
         state.sent = Some((Instant::now(), note.orders.clone()));
         let peers = connected(status);
         let (notes, generation) = (Arc::clone(self), Arc::clone(generation));
-        let thread = std::thread::Builder::new().name("note".to_owned());
-        state.is_sending = thread
-            .spawn(move || notes.deliver(&note, &peers, &generation.config))
-            .is_ok();
+        let deliver = move || notes.deliver(&note, &peers, &generation.config);
+        state.is_sending = threads::spawn_new("note", deliver).is_ok();
     }
 
     /// Sends `note` to `peers`. Its orders count as delivered once all proxies among them have it.
@@ -196,10 +195,7 @@ impl Notes {
             let mut state = notes.state.locked();
             (state.is_sharing, state.shared_at) = (false, Some(Instant::now()));
         };
-        state.is_sharing = std::thread::Builder::new()
-            .name("note-sticks".to_owned())
-            .spawn(share)
-            .is_ok();
+        state.is_sharing = threads::spawn_new("note-sticks", share).is_ok();
     }
 
     /// Sends the sticks to the proxies among `peers`, by best effort.

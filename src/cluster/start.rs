@@ -218,10 +218,7 @@ impl PreparedCluster {
                 .ok()
         };
         // Ignore a failure to spawn the thread: `join` then reads the table itself.
-        self.loading = std::thread::Builder::new()
-            .name("load-table".to_owned())
-            .spawn(load)
-            .ok();
+        self.loading = threads::spawn_new("load-table", load).ok();
         let _ = ended.recv_deadline(deadline);
     }
 

@@ -4,7 +4,6 @@
 
 use std::collections::HashMap;
 use std::fmt;
-use std::io::Read;
 use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -19,7 +18,7 @@ use super::healthchecks::HealthCheck;
 use super::load::{MAX_FILE_BYTES, too_large};
 use super::table::Table;
 use super::text::{BYTE_ORDER_MARK, decode};
-use crate::util::counted;
+use crate::util::{counted, read_at_most};
 
 const NO_CERTIFICATE: &str =
     "has no usable certificate, expected PEM (-----BEGIN CERTIFICATE-----)";
@@ -214,11 +213,8 @@ fn pem_text(path: &Path) -> Result<String, String> {
     if !path.metadata().map_err(unreadable)?.is_file() {
         return Err(format!("{path:?} is not a regular file"));
     }
-    let mut bytes = Vec::new();
     let file = std::fs::File::open(path).map_err(unreadable)?;
-    file.take(MAX_FILE_BYTES + 1)
-        .read_to_end(&mut bytes)
-        .map_err(unreadable)?;
+    let bytes = read_at_most(file, MAX_FILE_BYTES + 1).map_err(unreadable)?;
     if bytes.len() as u64 > MAX_FILE_BYTES {
         return Err(format!("{path:?} {}", too_large()));
     }

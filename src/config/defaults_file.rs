@@ -5,13 +5,14 @@
 
 use std::ffi::OsString;
 use std::fs::File;
-use std::io::{self, ErrorKind, Read};
+use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use super::problems::{Fault, Place, Problem, Severity};
 use super::text::{self, BYTE_ORDER_MARK};
 use super::unknown_names::unknown_variable;
 use super::variables::PREFIX;
+use crate::util::read_at_most;
 
 /// The maximum size of a defaults file such as `/etc/default/tcpffee`.
 const MAX_BYTES: u64 = 64 << 10;
@@ -130,9 +131,7 @@ impl DefaultsFile {
 }
 
 fn read_text(path: &Path) -> io::Result<String> {
-    let mut bytes = Vec::new();
-    let file = File::open(path)?;
-    file.take(MAX_BYTES + 1).read_to_end(&mut bytes)?;
+    let bytes = read_at_most(File::open(path)?, MAX_BYTES + 1)?;
     if bytes.len() as u64 > MAX_BYTES {
         let sentence = format!("larger than {} KiB", MAX_BYTES >> 10);
         return Err(io::Error::new(ErrorKind::FileTooLarge, sentence));

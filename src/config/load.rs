@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs::OpenOptions;
-use std::io::{self, Read};
+use std::io;
 use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
@@ -15,6 +15,7 @@ use super::sockets::OutgoingPorts;
 use super::table::Table;
 use super::unknown_names::report_unknown_keys;
 use super::{services, slips, text};
+use crate::util::read_at_most;
 
 /// The maximum size of a configuration file or a PEM file.
 pub const MAX_FILE_BYTES: u64 = 4 << 20;
@@ -97,10 +98,7 @@ fn read_bytes(path: &Path) -> Result<Vec<u8>, String> {
     if file_type.is_fifo() || file_type.is_socket() {
         return Err("is a pipe or a socket, expected a TOML file".to_owned());
     }
-    let mut bytes = Vec::new();
-    file.take(MAX_FILE_BYTES + 1)
-        .read_to_end(&mut bytes)
-        .map_err(unreadable)?;
+    let bytes = read_at_most(file, MAX_FILE_BYTES + 1).map_err(unreadable)?;
     match bytes.len() as u64 > MAX_FILE_BYTES {
         true => Err(too_large()),
         false => Ok(bytes),

@@ -19,6 +19,7 @@ use super::{EXIT_NO_ANSWER, Reply, Request, Response, ResponseKind, UNKNOWN_COMM
 use crate::control::command::{Command, StatusSource};
 use crate::control::order::{Order, PendingOrder};
 use crate::util::locks::{Lock, ignore_poison};
+use crate::util::threads;
 
 /// The maximum number of simultaneous clients of the control socket. Further clients get an error
 /// that tells the operator to try again.
@@ -140,9 +141,7 @@ impl ControlSocket {
                 status_source: OnceLock::new(),
             });
             let accepting = Arc::clone(&server);
-            thread::Builder::new()
-                .name("control".to_owned())
-                .spawn(move || accepting.accept_all())?;
+            threads::spawn_new("control", move || accepting.accept_all())?;
             Ok(server)
         };
         match open() {
@@ -302,8 +301,7 @@ impl Server {
                 log::debug!("a client of the control socket was not served: {error}");
             }
         };
-        let thread = thread::Builder::new().name("control-client".to_owned());
-        if let Err(error) = thread.spawn(serve.clone()) {
+        if let Err(error) = threads::spawn_new("control-client", serve.clone()) {
             log::warn!("no thread for a command: {error}; other commands wait until it is done");
             serve();
         }

@@ -22,6 +22,7 @@ use rustix::net::netlink::XFRM;
 
 use super::netlink::Netlink;
 use crate::util::locks::Lock;
+use crate::util::threads;
 
 /// How long a policy that blocks packets lasts without renewal. If tcpffee crashes on the receiving
 /// node, the policy must last until keepalived has taken the virtual IP from that node again.
@@ -125,9 +126,7 @@ impl Block {
             }
             own.remove();
         };
-        let thread = std::thread::Builder::new()
-            .name("packet-block".to_owned())
-            .spawn(renew)?;
+        let thread = threads::spawn_new("packet-block", renew)?;
         let block = Block {
             addresses: addresses.to_vec(),
             renewed,

@@ -15,7 +15,7 @@ use crate::config::Protocol;
 use crate::proxy::{Arrival, HandedRates, Proxy};
 use crate::util::clock::Clock;
 use crate::util::locks::Lock;
-use crate::util::{counted, wait_until};
+use crate::util::{counted, threads, wait_until};
 
 /// The maximum number of simultaneous incoming links, apart from one session list for each peer. The limit is needed because any
 /// host that reaches Raft's ports can open a link.
@@ -71,9 +71,7 @@ pub(super) fn handler(shared: Weak<Shared>) -> SideStreamHandler {
         };
         // Ignore a failure to spawn the thread: the link is then closed, and the other node reports
         // the error.
-        let _ = std::thread::Builder::new()
-            .name("evacuation".to_owned())
-            .spawn(answer);
+        let _ = threads::spawn_new("evacuation", answer);
     })
 }
 

@@ -17,7 +17,6 @@ mod rate_limit; // logs repeated faults only now and then
 use std::io::{self, IsTerminal, Write};
 use std::os::fd::AsFd;
 use std::sync::Arc;
-use std::thread;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -28,6 +27,8 @@ use filter::Filter;
 pub use filter::FilterError;
 use line::Shape;
 use queue::Queue;
+
+use crate::util::threads;
 pub use queue::lines_lost;
 pub use rate_limit::RateLimit;
 
@@ -107,12 +108,10 @@ pub fn start(settings: &Settings) -> io::Result<LogGuard> {
     let (queue, lines) = Queue::new(QUEUE_LINES);
     let queue = Arc::new(queue);
     let lost = queue.lost();
-    thread::Builder::new()
-        .name("log".to_owned())
-        .spawn(move || {
-            let loss_line = |count| line::loss_report(shape, count);
-            queue::write_lines(&lines, &lost, StandardError, loss_line);
-        })?;
+    threads::spawn_new("log", move || {
+        let loss_line = |count| line::loss_report(shape, count);
+        queue::write_lines(&lines, &lost, StandardError, loss_line);
+    })?;
     panics::install(Arc::clone(&queue));
     log::set_max_level(filter.max_level());
     let filter = Arc::new(ArcSwap::from_pointee(filter));
@@ -195,18 +194,10 @@ impl Write for StandardError {
 /// `timeout` passes first.
 fn wait_writable(timeout: Option<Duration>) -> io::Result<bool> {
     use rustix::event::{PollFd, PollFlags, Timespec, poll};
-    let timeout = timeout.map(|limit| Timespec {
-        tv_sec: i64::try_from(limit.as_secs()).unwrap_or(i64::MAX),
-        tv_nsec: i64::from(limit.subsec_nanos()),
-    });
+    let timeout = timeout.and_then(|it| Timespec::try_from(it).ok());
     let stderr = io::stderr();
     let mut watched = [PollFd::new(&stderr, PollFlags::OUT)];
-    loop {
-        match poll(&mut watched, timeout.as_ref()) {
-            Err(rustix::io::Errno::INTR) => {}
-            result => return Ok(result? > 0),
-        }
-    }
+    Ok(rustix::io::retry_on_intr(|| poll(&mut watched, timeout.as_ref()))? > 0)
 }
 
 #[cfg(test)]

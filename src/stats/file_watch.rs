@@ -11,7 +11,7 @@ use std::time::Duration;
 use crate::config::{self, Environment, FileStamp, ProcessSettings};
 use crate::proxy::generation::Generation;
 use crate::util::locks::Lock;
-use crate::util::{listed, wait_until};
+use crate::util::{listed, threads, wait_until};
 
 const READ_TIMEOUT: Duration = Duration::from_millis(250);
 
@@ -60,10 +60,7 @@ impl FileWatch {
             generation(),
         );
         let read = move || result.set(compare(&path, &environment, &generation.config));
-        std::thread::Builder::new()
-            .name("config-file".to_owned())
-            .spawn(read)
-            .ok()?;
+        threads::spawn_new("config-file", read).ok()?;
         (seen.stamp, seen.warning) = (stamp, Arc::clone(&warning));
         drop(guard);
         wait_until(READ_TIMEOUT, || warning.get().is_some());

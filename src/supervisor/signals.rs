@@ -14,6 +14,7 @@ use signal_hook::iterator::Signals;
 
 use crate::control::EXIT_FAILED;
 use crate::control::order::{Order, PendingOrder};
+use crate::util::threads;
 
 #[cfg(not(test))]
 pub use crate::released::supervisor::listen;
@@ -48,18 +49,16 @@ pub(crate) fn send_as_orders(orders: Sender<PendingOrder>) -> Result<(), SignalE
     if process::id() == 1 {
         signals.add_signal(SIGCHLD)?;
     }
-    thread::Builder::new()
-        .name("signals".to_owned())
-        .spawn(move || {
-            for signal in signals.forever() {
-                match signal {
-                    SIGCHLD => crate::health::reap_orphans(),
-                    SIGTERM => send_stop(&orders, "SIGTERM"),
-                    SIGUSR1 => send(&orders, "SIGUSR1", Order::Reload),
-                    _ => send(&orders, "SIGHUP", Order::Reload),
-                }
+    threads::spawn_new("signals", move || {
+        for signal in signals.forever() {
+            match signal {
+                SIGCHLD => crate::health::reap_orphans(),
+                SIGTERM => send_stop(&orders, "SIGTERM"),
+                SIGUSR1 => send(&orders, "SIGUSR1", Order::Reload),
+                _ => send(&orders, "SIGHUP", Order::Reload),
             }
-        })?;
+        }
+    })?;
     Ok(())
 }
 
@@ -67,13 +66,11 @@ pub(crate) fn send_as_orders(orders: Sender<PendingOrder>) -> Result<(), SignalE
 /// an exit after `EXIT_TIMEOUT`, in case the supervisor is stuck in a system call.
 fn send_stop(orders: &Sender<PendingOrder>, signal: &str) {
     if STOP_SIGNALS.fetch_add(1, Ordering::SeqCst) == 1 {
-        let last_resort = thread::Builder::new()
-            .name("last-resort".to_owned())
-            .spawn(|| {
-                thread::sleep(EXIT_TIMEOUT);
-                log::error!("shutdown did not finish in time; exiting now");
-                process::exit(i32::from(EXIT_FAILED));
-            });
+        let last_resort = threads::spawn_new("last-resort", || {
+            thread::sleep(EXIT_TIMEOUT);
+            log::error!("shutdown did not finish in time; exiting now");
+            process::exit(i32::from(EXIT_FAILED));
+        });
         if last_resort.is_err() {
             process::exit(i32::from(EXIT_FAILED));
         }

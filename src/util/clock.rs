@@ -105,8 +105,7 @@ impl Clock {
     pub fn start() -> Clock {
         static TICKER: Once = Once::new();
         TICKER.call_once(|| {
-            let ticker = thread::Builder::new().name("clock".to_owned());
-            if let Err(error) = ticker.spawn(tick) {
+            if let Err(error) = super::threads::spawn_new("clock", tick) {
                 log::warn!(
                     "cannot start the clock's thread: {error}; while this process is paused, its \
                      clients and servers will be taken for silent"

@@ -2,7 +2,7 @@
 
 use std::fmt::Debug;
 use std::fs::{self, File};
-use std::io::{self, ErrorKind, Read};
+use std::io::{self, ErrorKind};
 use std::panic::RefUnwindSafe;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
@@ -24,10 +24,7 @@ pub(crate) trait Disk: Debug + Send + Sync + RefUnwindSafe {
 
     /// Starts `job`, and returns without waiting for it.
     fn spawn(&self, job: DiskJob) -> io::Result<()> {
-        std::thread::Builder::new()
-            .name("file-saver".to_owned())
-            .spawn(job)
-            .map(drop)
+        super::threads::spawn_new("file-saver", job).map(drop)
     }
 
     /// Waits for at most `timeout` until a job `is_done`. Returns whether it is.
@@ -41,9 +38,7 @@ pub(crate) struct RealDisk;
 
 impl Disk for RealDisk {
     fn read(&self, path: &Path, most: u64) -> io::Result<Vec<u8>> {
-        let mut bytes = Vec::new();
-        File::open(path)?.take(most).read_to_end(&mut bytes)?;
-        Ok(bytes)
+        super::read_at_most(File::open(path)?, most)
     }
 
     fn write(&self, path: &Path, bytes: Option<&[u8]>) -> io::Result<()> {

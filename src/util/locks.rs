@@ -3,7 +3,8 @@
 //! A panic in any thread ends the program before a mutex can be poisoned. In tests and in programs
 //! that use this library, a second panic at a poisoned mutex would only hide the first one.
 
-use std::sync::{LockResult, Mutex, MutexGuard, PoisonError};
+use std::sync::{Condvar, LockResult, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 /// Returns the guard from the result of a lock or a wait, even if the mutex is poisoned.
 pub(crate) fn ignore_poison<T>(result: LockResult<T>) -> T {
@@ -19,5 +20,17 @@ pub(crate) trait Lock<T> {
 impl<T> Lock<T> for Mutex<T> {
     fn locked(&self) -> MutexGuard<'_, T> {
         ignore_poison(self.lock())
+    }
+}
+
+/// Waits for a notification, at most for `timeout` if there is one.
+pub(crate) fn wait<'a, T>(
+    changed: &Condvar,
+    guard: MutexGuard<'a, T>,
+    timeout: Option<Duration>,
+) -> MutexGuard<'a, T> {
+    match timeout {
+        Some(timeout) => ignore_poison(changed.wait_timeout(guard, timeout)).0,
+        None => ignore_poison(changed.wait(guard)),
     }
 }

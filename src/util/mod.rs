@@ -16,6 +16,7 @@ pub mod state_file; // locks state files, and replaces them atomically
 pub(crate) mod threads; // spawns threads, and can reserve them in advance
 pub mod watched_loops; // lets the watchdog detect stuck event loops
 
+use std::io::{self, Read};
 use std::time::{Duration, Instant};
 
 /// Formats a count with its noun in the singular or plural, such as `1 connection` or
@@ -44,6 +45,13 @@ pub(crate) fn wait_until(timeout: Duration, mut condition: impl FnMut() -> bool)
         std::thread::sleep(Duration::from_millis(2));
     }
     true
+}
+
+/// Reads `source` to its end, but at most `most` bytes.
+pub(crate) fn read_at_most(source: impl Read, most: u64) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    source.take(most).read_to_end(&mut bytes)?;
+    Ok(bytes)
 }
 
 /// Joins all items with commas.

@@ -107,7 +107,7 @@ pub(crate) fn spawn(
     body: impl FnOnce() + Send + 'static,
 ) -> io::Result<JoinHandle<()>> {
     let Some(spare) = reserved().pop() else {
-        return Builder::new().name(name.to_owned()).spawn(body);
+        return spawn_new(name, body);
     };
     let name = CString::new(name)?;
     // Ignore the result: the send cannot fail, because the spare thread is waiting for this job.
@@ -116,4 +116,12 @@ pub(crate) fn spawn(
         body();
     }));
     Ok(spare.thread)
+}
+
+/// Runs `body` on a new thread, and leaves the reserved threads to others.
+pub(crate) fn spawn_new<T: Send + 'static>(
+    name: &str,
+    body: impl FnOnce() -> T + Send + 'static,
+) -> io::Result<JoinHandle<T>> {
+    Builder::new().name(name.to_owned()).spawn(body)
 }

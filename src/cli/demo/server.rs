@@ -8,6 +8,8 @@ use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, bounded};
 
+use crate::util::threads;
+
 /// The maximum number of connections that one demo server serves at once. Further connections wait.
 const MAX_CONNECTIONS: usize = 64;
 
@@ -49,9 +51,9 @@ impl Server {
     /// Binds `address` and serves it in a new thread until the process exits.
     pub fn start(self, address: SocketAddr) -> io::Result<()> {
         let listener = TcpListener::bind(address)?;
-        thread::Builder::new()
-            .name(format!("demo-{}", self.name))
-            .spawn(move || self.accept_all(&listener))?;
+        threads::spawn_new(&format!("demo-{}", self.name), move || {
+            self.accept_all(&listener)
+        })?;
         Ok(())
     }
 
@@ -75,14 +77,12 @@ impl Server {
             return;
         }
         let (server, slot) = (self.clone(), used.clone());
-        let spawned = thread::Builder::new()
-            .name(format!("demo-{}", self.name))
-            .spawn(move || {
-                if let Err(error) = server.respond(&stream) {
-                    log::debug!("{}: a connection failed: {error}", server.name);
-                }
-                let _ = slot.try_recv();
-            });
+        let spawned = threads::spawn_new(&format!("demo-{}", self.name), move || {
+            if let Err(error) = server.respond(&stream) {
+                log::debug!("{}: a connection failed: {error}", server.name);
+            }
+            let _ = slot.try_recv();
+        });
         if let Err(error) = spawned {
             log::warn!("{} cannot serve a connection: {error}", self.name);
             let _ = used.try_recv();

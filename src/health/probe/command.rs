@@ -4,7 +4,6 @@
 use std::io::{self, ErrorKind, PipeReader, PipeWriter, Read};
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::process::{Child, Command, ExitStatus, Stdio};
-use std::thread;
 use std::time::Duration;
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
@@ -16,6 +15,7 @@ use super::{Deadline, Failure, NotRun, Outcome, children, to_the_millisecond};
 use crate::config::{CheckCommand, Pattern, Protocol, Step, TargetAddr, quoted_bytes};
 use crate::net::address::Endpoint;
 use crate::net::sys;
+use crate::util::threads;
 
 /// The exit codes with which shells, `env` and the dynamic loader report that they could not start
 /// a program.
@@ -178,8 +178,7 @@ fn spawn_without_rights(mut command: Command) -> io::Result<Child> {
             _ => command.spawn(),
         }
     };
-    let thread = thread::Builder::new().name("check-command".to_owned());
-    let ended = thread.spawn(spawn)?.join();
+    let ended = threads::spawn_new("check-command", spawn)?.join();
     ended.expect("a panic ends the process")
 }
 

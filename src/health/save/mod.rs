@@ -21,7 +21,7 @@ mod saver; // the thread that writes the file
 mod tests;
 
 use std::fs::{self, File};
-use std::io::{self, Read};
+use std::io;
 use std::path::Path;
 use std::str;
 
@@ -29,6 +29,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::config::{TargetAddr, UnixPath};
 use crate::groups::StickId;
+use crate::util::read_at_most;
 use crate::util::state_file::set_aside_now;
 
 use super::check_id::CheckId;
@@ -117,9 +118,7 @@ fn read(path: &Path) -> Result<Vec<SavedState>, Unusable> {
     if !fs::metadata(path)?.is_file() {
         return Err(Unusable::NotAFile);
     }
-    let mut bytes = Vec::new();
-    let file = File::open(path)?;
-    file.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes)?;
+    let bytes = read_at_most(File::open(path)?, MAX_FILE_BYTES + 1)?;
     if bytes.len() as u64 > MAX_FILE_BYTES {
         return Err(Unusable::TooLarge);
     }

@@ -4,11 +4,11 @@
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Condvar, Mutex};
-use std::thread::{Builder, JoinHandle};
+use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use crate::util::locks::{Lock, ignore_poison};
-use crate::util::state_file;
+use crate::util::locks::{self, Lock};
+use crate::util::{state_file, threads};
 
 use super::{SavedState, encode};
 
@@ -65,8 +65,7 @@ impl Saver {
             changed: Condvar::new(),
         });
         let own = Arc::clone(&shared);
-        let thread = Builder::new().name("health-save".to_owned());
-        let thread = thread.spawn(move || own.run())?;
+        let thread = threads::spawn_new("health-save", move || own.run())?;
         Ok(Saver { shared, thread })
     }
 
@@ -140,16 +139,7 @@ impl Shared {
                 request.is_new = false;
                 return (request.states.take(), request.stop);
             }
-            request = match left {
-                Some(left) => {
-                    let waited = self.changed.wait_timeout(request, left);
-                    ignore_poison(waited).0
-                }
-                None => {
-                    let waited = self.changed.wait(request);
-                    ignore_poison(waited)
-                }
-            };
+            request = locks::wait(&self.changed, request, left);
         }
     }
 }

@@ -11,6 +11,7 @@ use super::codec;
 use super::command::{Reply, ReplyStatus, VERSION};
 use super::shared::SharedVotes;
 use super::state::VoteState;
+use crate::util::read_at_most;
 
 /// The size of the pieces in which a snapshot is passed to Raft.
 const PIECE_BYTES: usize = 64 * 1024;
@@ -73,9 +74,7 @@ impl StateMachine for Machine {
     }
 
     fn restore(&mut self, state: &mut dyn Read) -> io::Result<()> {
-        let mut bytes = Vec::new();
-        let most = codec::MAX_STATE_BYTES as u64;
-        state.take(most + 1).read_to_end(&mut bytes)?;
+        let bytes = read_at_most(state, codec::MAX_STATE_BYTES as u64 + 1)?;
         let state = codec::decode_state(&bytes);
         self.state = state.map_err(|why| io::Error::new(io::ErrorKind::InvalidData, why))?;
         self.shared.set_state(self.state.clone());

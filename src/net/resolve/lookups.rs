@@ -4,14 +4,13 @@ use std::collections::HashSet;
 use std::io::{self, ErrorKind};
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::thread;
 use std::time::Instant;
 
 use super::pool::Pool;
 use super::{Change, DISCOVERY_INTERVAL, Entry, ResolvedName, Shared, Table, Use};
 use crate::util::clock::Clock;
-use crate::util::joined;
-use crate::util::locks::{Lock, ignore_poison};
+use crate::util::locks::{self, Lock};
+use crate::util::{joined, threads};
 
 /// Maximum number of idle resolver threads. Further idle threads exit.
 const MAX_FREE_THREADS: usize = 4;
@@ -30,11 +29,8 @@ impl Shared {
         if table.free_threads > 0 {
             return Ok(());
         }
-        let (shared, thread) = (
-            Arc::clone(self),
-            thread::Builder::new().name("resolve".to_owned()),
-        );
-        match thread.spawn(move || shared.work()) {
+        let shared = Arc::clone(self);
+        match threads::spawn_new("resolve", move || shared.work()) {
             Ok(_) => table.free_threads += 1,
             // Ignore the failure: the running threads will do the pending look-ups, only later.
             Err(error) if !table.busy_threads.is_empty() => {
@@ -96,16 +92,7 @@ impl Shared {
                 }
                 next => next.map(|entry| entry.due - now),
             };
-            table = match wait {
-                Some(wait) => {
-                    let waited = self.changed.wait_timeout(table, wait);
-                    ignore_poison(waited).0
-                }
-                None => {
-                    let waited = self.changed.wait(table);
-                    ignore_poison(waited)
-                }
-            };
+            table = locks::wait(&self.changed, table, wait);
         }
     }
 
