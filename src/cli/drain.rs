@@ -72,7 +72,11 @@ fn wait(
     arguments: &Drain,
     started: Instant,
 ) -> Result<Exit, Failure> {
-    let mut last = request(process, group, None)?;
+    let request = |stick_id| {
+        let group = group.to_owned();
+        process.ask::<Remaining>(Command::Remaining { group, stick_id })
+    };
+    let mut last = request(None)?;
     let (mut answered_at, mut printed) = (Instant::now(), None::<(Instant, String)>);
     let mut was_empty = false;
     loop {
@@ -117,7 +121,7 @@ fn wait(
             }
         }
         std::thread::sleep(POLL_INTERVAL);
-        match request(process, group, Some(last.stick_id)) {
+        match request(Some(last.stick_id)) {
             Ok(now) => (last, answered_at) = (now, Instant::now()),
             Err(failure) if answered_at.elapsed() >= NO_RESPONSE_TIMEOUT => return Err(failure),
             Err(_) => last.doubts = vec!["the process does not answer".to_owned()],
@@ -141,15 +145,6 @@ fn remedy(group: &str, left: &Remaining) -> Option<String> {
     (left.connections > 0).then(|| {
         format!("  `tcpffee connections close --group {group}` closes a node's connections")
     })
-}
-
-fn request(
-    process: &RunningProcess,
-    group: &str,
-    stick_id: Option<u32>,
-) -> Result<Remaining, Failure> {
-    let group = group.to_owned();
-    process.ask(Command::Remaining { group, stick_id })
 }
 
 /// Describes the sticks and connections that a draining group still has. Returns `None` if the

@@ -1,11 +1,11 @@
 //! `tcpffee sticks export`: writes all sticks to standard output, in the format of `sticks import`.
 
-use std::io::{self, ErrorKind, IsTerminal, Write};
+use std::io::{self, ErrorKind, IsTerminal};
 use std::process::ExitCode;
 
 use super::Exit;
 use super::client::{Failure, RunningProcess};
-use super::output::Progress;
+use super::output::{Progress, try_print};
 use crate::config::StateDir;
 use crate::control::command::Command;
 use crate::control::stick_line::ExportPage;
@@ -15,14 +15,11 @@ pub(crate) fn export(state: &StateDir) -> ExitCode {
 }
 
 fn write_pages(process: &RunningProcess) -> Result<(), Failure> {
-    let (mut out, mut progress) = (io::stdout().lock(), Progress::new());
+    let mut progress = Progress::new();
     let (mut after, mut done) = (None, 0);
     loop {
         let page: ExportPage = process.ask(Command::SticksExport { after })?;
-        match out
-            .write_all(page.text.as_bytes())
-            .and_then(|()| out.flush())
-        {
+        match try_print(&page.text) {
             Err(error) if error.kind() == ErrorKind::BrokenPipe => return Ok(()),
             Err(error) => {
                 return Err(Failure::refused([format!(
@@ -33,7 +30,7 @@ fn write_pages(process: &RunningProcess) -> Result<(), Failure> {
             Ok(()) => after = page.next,
         }
         done += page.text.lines().count();
-        if !out.is_terminal() {
+        if !io::stdout().is_terminal() {
             progress.show(format_args!("exported {done} of {} sticks", page.total));
         }
     }

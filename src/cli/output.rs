@@ -14,6 +14,13 @@ pub fn print_error(text: &str) {
     let _ = writeln!(std::io::stderr(), "{text}");
 }
 
+/// Writes `text` to standard output at once. Fails if the reader has gone.
+pub(super) fn try_print(text: &str) -> std::io::Result<()> {
+    let mut out = std::io::stdout().lock();
+    out.write_all(text.as_bytes())?;
+    out.flush()
+}
+
 /// Prints the progress of a long command to standard error, at most once a second. A command that
 /// ends within a second prints nothing.
 pub(super) struct Progress {

@@ -1,13 +1,11 @@
 //! Fetches and prints a long list page by page, so that neither the command nor the running process
 //! holds the whole list in memory.
 
-use std::io::Write;
-
 use serde::Deserialize;
 use serde_json::Value;
 
 use super::client::{Failure, RunningProcess};
-use super::output::{Table, escaped, print_error};
+use super::output::{Table, escaped, print_error, try_print};
 use crate::config::GroupId;
 use crate::control::command::Command;
 
@@ -41,12 +39,7 @@ impl List<'_> {
             let is_cut = page.entries.len() > max;
             page.entries.truncate(max);
             left -= page.entries.len() as u64;
-            let (text, mut out) = (self.text(&page.entries), std::io::stdout().lock());
-            if out
-                .write_all(text.as_bytes())
-                .and_then(|()| out.flush())
-                .is_err()
-            {
+            if try_print(&self.text(&page.entries)).is_err() {
                 return Ok(()); // the reader of standard output has gone, as with `| head`
             }
             if is_cut || (left == 0 && page.next.is_some()) {

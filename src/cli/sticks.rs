@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use super::Exit;
 use super::client::RunningProcess;
-use super::output::{Column, Table, duration, left, right};
+use super::output::{Column, Table, duration, escaped, left, right};
 use super::pages::{List, cell, group_handle};
 use crate::config::StateDir;
 use crate::control::command::Command;
@@ -78,10 +78,7 @@ fn row(entry: &Value) -> Vec<String> {
         expires,
         cell(&entry["connections"]),
         // The group's name is the last column, because scripts find the other columns by position.
-        entry["group_name"]
-            .as_str()
-            .map(|_| cell(&entry["group_name"]))
-            .unwrap_or_default(),
+        escaped(entry["group_name"].as_str().unwrap_or_default()),
     ]
 }
 

@@ -196,9 +196,9 @@ pub(crate) fn request(
         });
     }
     send(&stream, &command).map_err(unreachable)?;
-    let response = await_response(&socket, &stream, pid, &command, on_progress);
+    let mut response = await_response(&socket, &stream, pid, &command, on_progress);
     if command == Command::Order(Order::Stop) {
-        return await_exit(response, pid_path, pid, &stream);
+        response = await_exit(response, pid_path, pid, &stream);
     }
     response.map(|response| Outcome { pid, response })
 }
@@ -324,13 +324,10 @@ fn await_exit(
     pid_path: &Path,
     pid: Option<u32>,
     stream: &UnixStream,
-) -> Result<Outcome, RequestError> {
+) -> Result<Response, RequestError> {
     match response {
-        Ok(response) if response.kind == ResponseKind::Failed => Ok(Outcome { pid, response }),
-        Ok(response) => {
-            wait_for_exit(stream, pid_path, pid)?;
-            Ok(Outcome { pid, response })
-        }
+        Ok(response) if response.kind == ResponseKind::Failed => Ok(response),
+        Ok(response) => wait_for_exit(stream, pid_path, pid).map(|()| response),
         Err(RequestError::CutOff { pid, command, .. }) => {
             wait_for_exit(stream, pid_path, pid)?;
             let reason = "it has ended without saying how; see its log".to_owned();

@@ -289,28 +289,21 @@ impl PendingOrder {
 #[derive(Debug)]
 pub struct Reply {
     /// The channel to the thread that serves the control socket's client. It is `None` if there is
-    /// no client, as for a command triggered by a signal.
+    /// no client, as for a command triggered by a signal, and after the final response.
     responses: Option<Sender<Response>>,
-    is_finished: bool,
 }
 
 impl Reply {
     pub(crate) fn new() -> (Reply, Receiver<Response>) {
         let (responses, receiver) = bounded(MAX_PENDING_RESPONSES);
-        let reply = Reply {
-            responses: Some(responses),
-            is_finished: false,
-        };
-        (reply, receiver)
+        let responses = Some(responses);
+        (Reply { responses }, receiver)
     }
 
     /// Creates a reply that discards all messages, for a command that did not come from the control
     /// socket. The result then appears only in the log.
     pub fn to_nobody() -> Reply {
-        Reply {
-            responses: None,
-            is_finished: true,
-        }
+        Reply { responses: None }
     }
 
     /// Returns whether no client of the control socket waits for the result, as is the case for a
@@ -337,14 +330,13 @@ impl Reply {
     /// Reports success, but makes the client exit with `exit`, for example because a stop has cut
     /// connections.
     pub fn done_with_exit(mut self, exit: u8, text: impl Into<String>, lines: Vec<String>) {
-        self.is_finished = true;
         self.send(ResponseKind::Done, text.into(), lines, exit);
+        self.responses = None;
     }
 
     /// Reports success with a JSON result, which the client processes instead of printing it.
     pub(crate) fn data(mut self, data: serde_json::Value) {
-        self.is_finished = true;
-        if let Some(responses) = &self.responses {
+        if let Some(responses) = self.responses.take() {
             let _ = responses.try_send(Response::data(ResponseKind::Done, data));
         }
     }
@@ -356,8 +348,8 @@ impl Reply {
 
     /// Reports failure, and makes the client exit with `exit`.
     pub fn failed_with_exit(mut self, exit: u8, text: impl Into<String>, lines: Vec<String>) {
-        self.is_finished = true;
         self.send(ResponseKind::Failed, text.into(), lines, exit);
+        self.responses = None;
     }
 
     fn send(&self, kind: ResponseKind, text: String, lines: Vec<String>, exit: u8) {
@@ -376,14 +368,7 @@ impl Reply {
 
 impl Drop for Reply {
     fn drop(&mut self) {
-        if !self.is_finished {
-            let text = "the process dropped the request without an answer; see its log";
-            self.send(
-                ResponseKind::Failed,
-                text.to_owned(),
-                Vec::new(),
-                EXIT_FAILED,
-            );
-        }
+        let text = "the process dropped the request without an answer; see its log".to_owned();
+        self.send(ResponseKind::Failed, text, Vec::new(), EXIT_FAILED);
     }
 }

@@ -321,49 +321,37 @@ impl Server {
                 return write(stream, &Response::failed(text));
             }
         };
-        let order = match command {
-            Command::Order(order) => order.plain(),
-            Command::Status => {
-                return self.read(stream, |source| {
-                    let mut lines = source.status();
-                    lines.try_for_each(|line| write(stream, &line))
-                });
-            }
-            Command::Sticks(query) => {
-                return self.read(stream, |source| write(stream, &source.sticks(&query)));
-            }
-            Command::Connections { filter, after } => {
-                return self.read(stream, |source| {
-                    write(stream, &source.connections(&filter, after.as_deref()))
-                });
-            }
-            Command::SticksExport { after } => {
-                return self.read(stream, |source| {
-                    write(stream, &source.export(after.as_ref()))
-                });
-            }
-            Command::Explain(query) => {
-                return self.read(stream, |source| write(stream, &source.explanation(&query)));
-            }
-            Command::GroupsAt { host, addresses } => {
-                return self.read(stream, |source| {
-                    write(stream, &source.groups_at(&host, &addresses))
-                });
-            }
-            Command::Log { filter } => {
+        let response = match (command, self.status_source.get()) {
+            (Command::Order(order), _) => return self.pass_on(stream, order.plain()),
+            (Command::Log { filter }, _) => {
                 let done = |(text, lines)| Response {
                     lines,
                     ..Response::new(ResponseKind::Done, text)
                 };
-                let changed = crate::logging::change_filter(filter.as_deref());
-                return write(stream, &changed.map_or_else(Response::failed, done));
+                crate::logging::change_filter(filter.as_deref()).map_or_else(Response::failed, done)
             }
-            Command::Remaining { group, stick_id } => {
-                return self.read(stream, |source| {
-                    write(stream, &source.remaining(&group, stick_id))
-                });
+            (_, None) => Response::failed("the process is still starting; try again in a moment"),
+            (Command::Status, Some(source)) => {
+                return source.status().try_for_each(|line| write(stream, &line));
+            }
+            (Command::Sticks(query), Some(source)) => source.sticks(&query),
+            (Command::Connections { filter, after }, Some(source)) => {
+                source.connections(&filter, after.as_deref())
+            }
+            (Command::SticksExport { after }, Some(source)) => source.export(after.as_ref()),
+            (Command::Explain(query), Some(source)) => source.explanation(&query),
+            (Command::GroupsAt { host, addresses }, Some(source)) => {
+                source.groups_at(&host, &addresses)
+            }
+            (Command::Remaining { group, stick_id }, Some(source)) => {
+                source.remaining(&group, stick_id)
             }
         };
+        write(stream, &response)
+    }
+
+    /// Passes an order to the supervisor, and its responses to the client.
+    fn pass_on(&self, stream: &UnixStream, order: Order) -> io::Result<()> {
         // Do not log the steps of an import. There are many, and the import logs its own result.
         if !matches!(order, Order::SticksImport(_) | Order::SticksRebalance(_)) {
             log::info!("`{order}` received by the control socket");
@@ -374,20 +362,6 @@ impl Server {
         // `Reply` sends an error to the client.
         drop(self.orders.send_timeout(pending, CLIENT_TIMEOUT));
         forward(stream, &responses)
-    }
-
-    fn read(
-        &self,
-        stream: &UnixStream,
-        respond: impl FnOnce(&dyn StatusSource) -> io::Result<()>,
-    ) -> io::Result<()> {
-        match self.status_source.get() {
-            Some(source) => respond(&**source),
-            None => {
-                let text = "the process is still starting; try again in a moment";
-                write(stream, &Response::failed(text))
-            }
-        }
     }
 }
 
@@ -430,11 +404,7 @@ fn write(mut stream: &UnixStream, response: &Response) -> io::Result<()> {
 fn has_disconnected(stream: &UnixStream) -> bool {
     use rustix::event::{PollFd, PollFlags, Timespec, poll};
     let mut watched = [PollFd::new(stream, PollFlags::empty())];
-    let at_once = Timespec {
-        tv_sec: 0,
-        tv_nsec: 0,
-    };
-    let polled = poll(&mut watched, Some(&at_once));
+    let polled = poll(&mut watched, Some(&Timespec::default()));
     let ended = PollFlags::HUP | PollFlags::ERR;
     polled.is_ok_and(|count| count > 0) && watched[0].revents().intersects(ended)
 }

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::api::Statistics;
 use super::api::stick_table::StickSelection;
@@ -30,7 +30,7 @@ impl StatusSource for Statistics {
         });
         let groups = pages
             .flatten()
-            .map(|group| line(ResponseKind::Progress, Ok(json!({ "group": group }))));
+            .map(|group| Response::data(ResponseKind::Progress, json!({ "group": group })));
         let end = std::iter::once_with(|| {
             let (overview, health) = (self.node_overview(), self.health());
             let cluster = json!({ "raft": self.raft(), "peers": self.nodes() });
@@ -39,17 +39,13 @@ impl StatusSource for Statistics {
                 "overview": overview, "services": self.services(), "health": health, "cluster": cluster,
                 "log_filter": log_filter.filter(|it| it != logging::DEFAULT_FILTER),
             });
-            line(ResponseKind::Done, Ok(end))
+            Response::data(ResponseKind::Done, end)
         });
         Box::new(groups.chain(end))
     }
 
     fn sticks(&self, query: &SticksQuery) -> Response {
-        let page = self.selection(query).and_then(|selection| {
-            let page = self.sticks_page(&selection);
-            serde_json::to_value(page).map_err(|error| error.to_string())
-        });
-        line(ResponseKind::Done, page)
+        answer(self.selection(query).map(|it| self.sticks_page(&it)))
     }
 
     fn connections(&self, filter: &ConnectionsFilter, after: Option<&str>) -> Response {
@@ -57,23 +53,17 @@ impl StatusSource for Statistics {
             let selection = filter.selection(&self.sources.proxy.in_force().groups)?;
             let page =
                 self.connections_page(&selection, after.map(cursor).transpose()?, ENTRIES_PER_PAGE);
-            Ok(json!(page.map_err(|busy| busy.to_string())?))
+            page.map_err(|busy| busy.to_string())
         };
-        line(ResponseKind::Done, page())
+        answer(page())
     }
 
     fn export(&self, after: Option<&ExportPosition>) -> Response {
-        line(
-            ResponseKind::Done,
-            self.export_page(after).map(|it| json!(it)),
-        )
+        answer(self.export_page(after))
     }
 
     fn explanation(&self, query: &ExplainQuery) -> Response {
-        line(
-            ResponseKind::Done,
-            self.explain_client(query).map(|it| json!(it)),
-        )
+        answer(self.explain_client(query))
     }
 
     fn groups_at(&self, host: &str, addresses: &[IpAddr]) -> Response {
@@ -92,8 +82,7 @@ impl StatusSource for Statistics {
     }
 
     fn remaining(&self, group: &str, stick_id: Option<u32>) -> Response {
-        let remaining = self.remaining_in(group, stick_id);
-        line(ResponseKind::Done, remaining.map(|it| json!(it)))
+        answer(self.remaining_in(group, stick_id))
     }
 }
 
@@ -117,9 +106,9 @@ fn cursor(text: &str) -> Result<Cursor, String> {
     Cursor::parse(text).ok_or_else(|| format!("{text:?} is not a position in the stick table"))
 }
 
-fn line(kind: ResponseKind, data: Result<Value, String>) -> Response {
+fn answer(data: Result<impl serde::Serialize, String>) -> Response {
     match data {
-        Ok(data) => Response::data(kind, data),
+        Ok(data) => Response::data(ResponseKind::Done, json!(data)),
         Err(text) => Response::failed(text),
     }
 }

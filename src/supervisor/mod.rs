@@ -181,7 +181,15 @@ impl Supervisor {
     /// process.
     fn carry_out(&mut self, PendingOrder { order, reply }: PendingOrder) -> ControlFlow<Ending> {
         let is_witness = self.proxy.in_force().config.is_witness;
-        let result = match &order {
+        let event_log = Arc::clone(&self.event_log);
+        let answer = |reply: Reply, result: Result<Report, String>| match result {
+            Ok(Report { text, lines }) => {
+                event_log.note(EventKind::Operator, false, format!("{order}: {text}"));
+                reply.done(text, lines);
+            }
+            Err(error) => reply.failed(error, Vec::new()),
+        };
+        match &order {
             Order::Drain { .. }
             | Order::Disable { .. }
             | Order::Enable { .. }
@@ -192,49 +200,31 @@ impl Supervisor {
             | Order::ConnectionsClose(_)
                 if is_witness =>
             {
-                Err(WITNESS_REFUSAL.to_owned())
+                reply.failed(WITNESS_REFUSAL, Vec::new())
             }
             Order::Stop => return ControlFlow::Break(Ending::Stop(reply)),
             Order::Upgrade => return self.upgrade(reply),
-            Order::Evacuate { to, dry_run } => {
-                self.evacuate(to.as_deref(), *dry_run, reply);
-                return ControlFlow::Continue(());
-            }
-            Order::Reload => {
-                self.reload(reply);
-                return ControlFlow::Continue(());
-            }
-            Order::ReloadWith { draft, .. } => {
-                self.preview_reload(draft.as_ref(), reply);
-                return ControlFlow::Continue(());
-            }
-            Order::SticksImport(step) => {
-                self.import(step, reply);
-                return ControlFlow::Continue(());
-            }
-            Order::SticksRebalance(step) => {
-                self.rebalance(step, reply);
-                return ControlFlow::Continue(());
-            }
+            Order::Evacuate { to, dry_run } => self.evacuate(to.as_deref(), *dry_run, reply),
+            Order::Reload => self.reload(reply),
+            Order::ReloadWith { draft, .. } => self.preview_reload(draft.as_ref(), reply),
+            Order::SticksImport(step) => self.import(step, reply),
+            Order::SticksRebalance(step) => self.rebalance(step, reply),
             Order::ClusterForm { yes } => {
                 let generation = self.proxy.in_force();
-                self.mode.form_cluster(&generation.config, *yes, reply);
-                return ControlFlow::Continue(());
+                self.mode.form_cluster(&generation.config, *yes, reply)
             }
-            Order::Drain { group, keep } => self.set_status(group, Status::Draining, *keep),
-            Order::Disable { group, keep, .. } => self.set_status(group, Status::Disabled, *keep),
-            Order::Enable { group, .. } => self.set_status(group, Status::Up, false),
-            Order::SticksRemove { key } => self.remove_stick(key),
-            Order::SticksMove { key, group, close } => self.move_stick(key, group, *close),
-            Order::ConnectionsClose(filter) => self.close_connections(filter),
-        };
-        match result {
-            Ok(Report { text, lines }) => {
-                let event = format!("{order}: {text}");
-                self.event_log.note(EventKind::Operator, false, event);
-                reply.done(text, lines);
+            Order::Drain { group, keep } => {
+                answer(reply, self.set_status(group, Status::Draining, *keep))
             }
-            Err(error) => reply.failed(error, Vec::new()),
+            Order::Disable { group, keep, .. } => {
+                answer(reply, self.set_status(group, Status::Disabled, *keep))
+            }
+            Order::Enable { group, .. } => answer(reply, self.set_status(group, Status::Up, false)),
+            Order::SticksRemove { key } => answer(reply, self.remove_stick(key)),
+            Order::SticksMove { key, group, close } => {
+                answer(reply, self.move_stick(key, group, *close))
+            }
+            Order::ConnectionsClose(filter) => answer(reply, self.close_connections(filter)),
         }
         ControlFlow::Continue(())
     }

@@ -4,7 +4,7 @@ mod cluster; // the lines about the cluster
 mod groups; // the tables of services and groups
 
 use std::collections::BTreeMap;
-use std::io::{IsTerminal, Write};
+use std::io::IsTerminal;
 use std::process::ExitCode;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 use super::Exit;
 use super::client::{Failure, RunningProcess};
-use super::output::{bytes, duration, escaped, print, print_error};
+use super::output::{bytes, duration, escaped, print, print_error, try_print};
 use crate::config::StateDir;
 use crate::control::command::Command;
 use crate::util::counted;
@@ -87,12 +87,7 @@ fn watch_status(process: &RunningProcess, filter: &GroupFilter, json: bool) -> E
             false if is_terminal => format!("{CLEAR}{text}\n"),
             false => format!("{text}\n\n"),
         };
-        let mut out = std::io::stdout().lock();
-        if out
-            .write_all(text.as_bytes())
-            .and_then(|()| out.flush())
-            .is_err()
-        {
+        if try_print(&text).is_err() {
             return Exit::Done.into(); // the reader of standard output has gone
         }
         previous = snapshot.ok();
