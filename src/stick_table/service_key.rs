@@ -76,6 +76,14 @@ impl ClientIp {
     }
 }
 
+impl Key {
+    /// Returns the key that all clients of a service share with `key = "everybody"`.
+    pub(crate) fn of_everybody(service: Option<&str>) -> Key {
+        let parts = KeyRef::without_address(None).parts();
+        KeyParts { service, ..parts }.to_key()
+    }
+}
+
 impl KeyParts<'_> {
     pub fn to_key(self) -> Key {
         let Some(name) = self.service else {

@@ -14,7 +14,7 @@ use crate::groups::state::batch;
 use crate::groups::{Group, Groups, Status, StickId};
 use crate::health::Checks;
 use crate::stick_table::replicated::node::Sending;
-use crate::stick_table::{Key, KeyParts, TableReader, successor};
+use crate::stick_table::{Key, TableReader, successor};
 use crate::util::clock::Millis;
 use crate::util::event_log::{EventKind, EventLog};
 
@@ -183,12 +183,7 @@ impl Failover {
         if !self.is_for_everybody(service) {
             return None;
         }
-        let key = KeyParts {
-            service: service.name.as_deref(),
-            address: None,
-            message: None,
-        }
-        .to_key();
+        let key = Key::of_everybody(service.name.as_deref());
         let stick = self.table.stick(key.as_ref(), now)?;
         Some((key, groups.of_stick(stick.group)?))
     }

@@ -2,6 +2,7 @@
 //! warnings. For a standalone node, both lists are empty.
 
 use super::cluster_node::ClusterNode;
+use super::health::limited;
 use super::peers::{Peer, Peers};
 use super::raft::{Raft, RaftGroup, RaftRole};
 use crate::cluster::ClusterView;
@@ -9,9 +10,6 @@ use crate::config::NoQuorum;
 use crate::stick_table::replicated::node::QUICK_FOR;
 use crate::util::disk_watch;
 
-/// Each setting that differs between this node's file and the cluster gets a warning, up to this
-/// many. One more warning gives the number of further differences.
-const MAX_DIFFERENCES: usize = 20;
 /// The names by which health messages refer to the two Raft groups.
 const STICK_TABLE: &str = "Raft of the stick table";
 const HEALTH_CHECKS: &str = "Raft of the health checks";
@@ -54,14 +52,8 @@ pub(super) fn reasons(raft: &Raft, is_unsteady: bool) -> Vec<String> {
 pub(super) fn warnings(raft: &Raft) -> Vec<String> {
     let node = raft.node.as_ref();
     let differences = node.map_or(&[][..], |node| &node.differences);
-    let listed = differences.iter().take(MAX_DIFFERENCES);
-    let mut warnings: Vec<String> = listed.cloned().collect();
-    if differences.len() > MAX_DIFFERENCES {
-        let more = differences.len() - MAX_DIFFERENCES;
-        warnings.push(format!(
-            "{more} more settings in this node's file differ from the cluster's"
-        ));
-    }
+    let more = "settings in this node's file differ from the cluster's";
+    let mut warnings = limited(differences, String::clone, more);
     let barred = node.and_then(|node| node.barred.as_ref());
     for (name, group) in groups(raft) {
         if let Some(trouble) = group.trouble.as_ref().filter(|_| group.takes_part) {

@@ -15,13 +15,13 @@ use crate::config::GroupId;
 use crate::groups::{self, Status, StickId};
 use crate::proxy::generation::Generation;
 use crate::proxy::{End, GroupTraffic};
-use crate::stats::request::{Query, Request, quoted};
+use crate::stats::request::{Request, quoted};
 #[cfg(test)]
 use crate::stats::response::Problem;
 use crate::stats::response::Response;
 #[cfg(test)]
 use crate::stats::spec::document::{Busy, Refused};
-use crate::stick_table::KeyParts;
+use crate::stick_table::Key;
 use crate::util::locks::Lock;
 
 /// The number of targets after which a page of groups ends. Each target of a health check is
@@ -56,16 +56,8 @@ const MAX_SEARCHED_SLOTS: usize = 4 << 20;
             headers(("Link" = Option<String>, description = "The next page, if there is one"))),
         Refused, Busy)))]
 pub fn groups(request: &Request<'_>) -> Result<Response, Response> {
-    let mut query = Query::parse(request.query)?;
-    let (limit, after) = (
-        query.limit()?,
-        query.take("after", |it| request.statistics.group_id(it))?,
-    );
-    query.finish()?;
-    let page = request.statistics.groups_with_services(limit, after);
-    Ok(page_response("/api/v1/groups", page, limit, |group| {
-        group.group.id
-    }))
+    let read_page = Statistics::groups_with_services;
+    page_response(request, "/api/v1/groups", read_page, |it| it.group.id)
 }
 
 /// Shows one server group
@@ -404,13 +396,7 @@ impl Statistics {
     /// Returns whether the group has a stick that never expires. With `key = "everybody"`, all
     /// clients of a service share one such stick.
     fn has_endless_stick(&self, group: &groups::Group) -> bool {
-        let service = group.settings.service.name.as_deref();
-        let key = KeyParts {
-            service,
-            address: None,
-            message: None,
-        }
-        .to_key();
+        let key = Key::of_everybody(group.settings.service.name.as_deref());
         let stick = self
             .sources
             .table

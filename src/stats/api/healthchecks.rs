@@ -8,7 +8,7 @@ use super::{Statistics, page_response, seconds};
 use crate::config::{GroupId, KindOfCheck};
 use crate::health::votes::Vote;
 use crate::health::{CheckResult, CheckState, CheckView, PastCheckView, TargetLimits, TargetView};
-use crate::stats::request::{Query, Request};
+use crate::stats::request::Request;
 use crate::stats::response::Response;
 #[cfg(test)]
 use crate::stats::spec::document::{Busy, Refused};
@@ -38,15 +38,8 @@ const TARGET_LIMITS: TargetLimits = TargetLimits {
             headers(("Link" = Option<String>, description = "The next page, if there is one"))),
         Refused, Busy)))]
 pub fn healthchecks(request: &Request<'_>) -> Result<Response, Response> {
-    let mut query = Query::parse(request.query)?;
-    let (limit, after) = (
-        query.limit()?,
-        query.take("after", |it| request.statistics.group_id(it))?,
-    );
-    query.finish()?;
-    let page = request.statistics.checks_page(limit, after);
-    let group_of = |check: &Check| check.group;
-    Ok(page_response("/api/v1/healthchecks", page, limit, group_of))
+    let read_page = Statistics::checks_page;
+    page_response(request, "/api/v1/healthchecks", read_page, |it| it.group)
 }
 
 /// The settings and the current state of one health check of a group.

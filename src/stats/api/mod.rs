@@ -41,6 +41,7 @@ use super::response::Response;
 use crate::config::KeyType;
 use crate::evacuation::Notices;
 use crate::health::HealthView;
+use crate::stats::request::{Query, Request};
 use crate::stick_table::{TableReader, save};
 use crate::util::clock::Clock;
 use crate::util::event_log::{EventLog, Timestamp};
@@ -119,19 +120,22 @@ impl std::fmt::Debug for Statistics {
 /// `Link` header for the next page. `group_of` returns an entry's group id; the next page starts
 /// after the id of the last entry.
 fn page_response<T: Serialize>(
+    request: &Request<'_>,
     path: &str,
-    (page, has_more): (Vec<T>, bool),
-    limit: usize,
+    read_page: impl Fn(&Statistics, usize, Option<u32>) -> (Vec<T>, bool),
     group_of: impl Fn(&T) -> u32,
-) -> Response {
+) -> Result<Response, Response> {
+    let mut query = Query::parse(request.query)?;
+    let limit = query.limit()?;
+    let after = query.take("after", |it| request.statistics.group_id(it))?;
+    query.finish()?;
+    let (page, has_more) = read_page(request.statistics, limit, after);
     let response = Response::json(&page);
-    match page.last().filter(|_| has_more).map(group_of) {
-        None => response,
-        Some(after) => {
-            let link = format!("<{path}?limit={limit}&after={after}>; rel=\"next\"");
-            response.with_header("Link", link)
-        }
-    }
+    let Some(after) = page.last().filter(|_| has_more).map(group_of) else {
+        return Ok(response);
+    };
+    let link = format!("<{path}?limit={limit}&after={after}>; rel=\"next\"");
+    Ok(response.with_header("Link", link))
 }
 
 /// Converts a duration to seconds, rounded down to whole milliseconds.

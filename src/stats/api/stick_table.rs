@@ -5,7 +5,7 @@ use serde::Serialize;
 use utoipa::ToSchema;
 
 use super::{Statistics, seconds};
-use crate::config::{GroupId, IpNetwork};
+use crate::config::GroupId;
 use crate::groups::{Groups, StickId};
 use crate::stats::request::{Query, Request, quoted};
 #[cfg(test)]
@@ -175,10 +175,10 @@ impl Statistics {
                     table.find(from, limits, now, is_wanted)
                 }
             }
-            Some(AddressFilter::Network(network)) => {
-                let network = KeyNetwork::new(network);
+            Some(network) => {
                 let is_wanted = |key: KeyRef<'_>, of| {
-                    key.parts().address.is_some_and(|ip| network.contains(ip)) && has_group(of)
+                    let address = key.parts().address;
+                    address.is_some_and(|it| network.contains(it.ip())) && has_group(of)
                 };
                 table.find(from, limits, now, is_wanted)
             }
@@ -224,34 +224,6 @@ pub(super) fn shown(entry: &EntryView, groups: &Groups) -> Stick {
     }
 }
 
-/// An IP network as 128 bits and a mask, for comparing it with the addresses in stick keys.
-struct KeyNetwork {
-    is_v4: bool,
-    bits: u128,
-    mask: u128,
-}
-
-impl KeyNetwork {
-    fn new(network: IpNetwork) -> KeyNetwork {
-        let ip = ClientIp::new(network.address, 128);
-        let is_v4 = ip.ip().is_ipv4();
-        // Add 96 to an IPv4 prefix length, because an IPv4 address occupies the last 32 of the 128
-        // bits.
-        let before = if network.address.is_ipv4() { 96 } else { 0 };
-        let host_bits = 128 - (before + u32::from(network.prefix));
-        KeyNetwork {
-            is_v4,
-            bits: u128::from_be_bytes(ip.octets()),
-            mask: u128::MAX.checked_shl(host_bits).unwrap_or(0),
-        }
-    }
-
-    fn contains(&self, ip: ClientIp) -> bool {
-        let bits = u128::from_be_bytes(ip.octets());
-        ip.ip().is_ipv4() == self.is_v4 && (bits ^ self.bits) & self.mask == 0
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -271,9 +243,9 @@ mod tests {
             ("192.0.2.7", "192.0.2.7", true),
             ("192.0.2.7/32", "192.0.2.6", false),
         ] {
-            let parsed = KeyNetwork::new(config::network(network).unwrap());
+            let parsed = AddressFilter::Network(config::network(network).unwrap());
             let ip = ClientIp::new(address.parse().unwrap(), 128);
-            assert_eq!(parsed.contains(ip), expected, "{network} {address}");
+            assert_eq!(parsed.contains(ip.ip()), expected, "{network} {address}");
         }
     }
 

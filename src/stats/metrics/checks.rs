@@ -68,16 +68,9 @@ fn by_target(
     value: fn(&CheckTarget) -> u64,
 ) {
     let series = node.checks.iter().flat_map(|check| {
-        let [group, id, kind] = labels(check);
-        let targets = check.targets.iter();
-        targets.map(move |target| {
-            let labels = [
-                group.clone(),
-                id.clone(),
-                kind.clone(),
-                target.target.clone(),
-            ];
-            (labels, value(target))
+        check.targets.iter().map(move |target| {
+            let [group, id, kind] = labels(check);
+            ([group, id, kind, target.target.clone()], value(target))
         })
     });
     let series: Vec<_> = series.collect();

@@ -50,9 +50,7 @@ pub const fn counter<T>(
 ) -> Metric<T> {
     Metric {
         kind: "counter",
-        name,
-        help,
-        read,
+        ..gauge(name, help, read)
     }
 }
 
@@ -64,9 +62,7 @@ pub const fn histogram<T>(
 ) -> Metric<T> {
     Metric {
         kind: "histogram",
-        name,
-        help,
-        read,
+        ..gauge(name, help, read)
     }
 }
 
@@ -115,6 +111,11 @@ pub struct Text {
 }
 
 impl Text {
+    /// Writes metrics that have a single source, which needs no labels.
+    pub fn write_one<T>(&mut self, metrics: &[Metric<T>], source: &T) {
+        self.write(metrics, &[(&[], source)]);
+    }
+
     /// Writes each of the `metrics`, with the series that it reads from every source. Each entry of
     /// `sources` has labels that distinguish its series from those of the other sources.
     pub fn write<T>(&mut self, metrics: &[Metric<T>], sources: &[(Labels<'_>, &T)]) {
@@ -147,7 +148,7 @@ impl Text {
             },
         )];
         let left_out = std::mem::take(&mut self.left_out);
-        self.write(LEFT_OUT, &[(&[], &left_out)]);
+        self.write_one(LEFT_OUT, &left_out);
         self.out
     }
 

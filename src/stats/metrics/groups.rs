@@ -150,7 +150,7 @@ pub(super) fn failing(node: &Snapshot, statistics: Option<&Statistics>) -> ByGro
 }
 
 pub fn write(node: &Snapshot, text: &mut Text) {
-    text.write(GROUPS, &[(&[], node)]);
+    text.write_one(GROUPS, node);
     let others = others(node);
     let traffic = traffic_by_group(node, &others);
     let labels: Vec<_> = traffic

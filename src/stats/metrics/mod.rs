@@ -102,24 +102,18 @@ impl Snapshot {
             || vec![(&self.overview.totals).into()],
             Statistics::services,
         );
-        text.write(node::READY, &[(&[], &is_ready)]);
-        text.write(node::METRICS, &[(&[], self)]);
-        text.write(
-            node::KEYS_MISSING,
-            &[(&[], &proxy.map_or(0, View::keys_missing))],
-        );
-        text.write(
+        text.write_one(node::READY, &is_ready);
+        text.write_one(node::METRICS, self);
+        text.write_one(node::KEYS_MISSING, &proxy.map_or(0, View::keys_missing));
+        text.write_one(
             node::LOST_SESSIONS,
-            &[(
-                &[],
-                proxy.map_or(&Default::default(), |it| &it.lasting().recovered),
-            )],
+            proxy.map_or(&Default::default(), |it| &it.lasting().recovered),
         );
-        text.write(groups::SERVICES, &[(&[], &services)]);
+        text.write_one(groups::SERVICES, &services);
         let failing = groups::failing(self, statistics);
-        text.write(groups::FAILING, &[(&[], &failing)]);
+        text.write_one(groups::FAILING, &failing);
         groups::write(self, &mut text);
-        text.write(checks::METRICS, &[(&[], self)]);
+        text.write_one(checks::METRICS, self);
         cluster::write(&self.raft, &mut text);
         text.finish()
     }

@@ -163,25 +163,15 @@ impl Client {
     /// ends. `is_own` returns whether a name in the `Host` header belongs to this server.
     pub fn advance(&mut self, is_own: &dyn Fn(&str) -> bool, now: Instant) -> Progress {
         loop {
-            let is_open = match &mut self.phase {
-                Phase::Waiting { .. } => return Progress::Blocked,
-                Phase::Reading => match self.read(is_own, now) {
-                    ReadResult::Blocked => return Progress::Blocked,
-                    ReadResult::Request(head) => return Progress::Request(head),
-                    ReadResult::Refused => true,
-                    ReadResult::Ended => false,
-                },
-                Phase::Writing { .. } => match self.write(now) {
-                    Some(is_open) => is_open,
-                    None => return Progress::Blocked,
-                },
-                Phase::Lingering { .. } => match self.linger() {
-                    Some(is_open) => is_open,
-                    None => return Progress::Blocked,
-                },
+            // A step returns `None` if it has entered another phase, which can go on at once.
+            let progress = match self.phase {
+                Phase::Waiting { .. } => Some(Progress::Blocked),
+                Phase::Reading => self.read(is_own, now),
+                Phase::Writing { .. } => self.write(now),
+                Phase::Lingering { .. } => self.linger(),
             };
-            if !is_open {
-                return Progress::Closed;
+            if let Some(progress) = progress {
+                return progress;
             }
         }
     }
@@ -229,12 +219,12 @@ impl Client {
         self.enter(phase, RESPONSE_LIMIT, now);
     }
 
-    fn read(&mut self, is_own: &dyn Fn(&str) -> bool, now: Instant) -> ReadResult {
+    fn read(&mut self, is_own: &dyn Fn(&str) -> bool, now: Instant) -> Option<Progress> {
         let mut buffer = [0; MAX_HEAD_BYTES];
         loop {
             let room = MAX_HEAD_BYTES.saturating_sub(self.received.len()).max(1);
             match self.stream.read(&mut buffer[..room]) {
-                Ok(0) => return ReadResult::Ended,
+                Ok(0) => return Some(Progress::Closed),
                 Ok(count) => {
                     if self.received.is_empty() && self.requests > 0 {
                         self.enter(Phase::Reading, REQUEST_LIMIT, now);
@@ -248,8 +238,10 @@ impl Client {
                     self.parsed = self.received.len();
                 }
                 Err(error) if error.kind() == ErrorKind::Interrupted => continue,
-                Err(error) if error.kind() == ErrorKind::WouldBlock => return ReadResult::Blocked,
-                Err(_) => return ReadResult::Ended,
+                Err(error) if error.kind() == ErrorKind::WouldBlock => {
+                    return Some(Progress::Blocked);
+                }
+                Err(_) => return Some(Progress::Closed),
             }
             match request_head::parse(&self.received, is_own) {
                 ParseResult::Incomplete => {}
@@ -261,13 +253,13 @@ impl Client {
                         keep_alive: head.keep_alive,
                     };
                     self.enter(phase, WAIT_LIMIT, now);
-                    return ReadResult::Request(head);
+                    return Some(Progress::Request(head));
                 }
                 ParseResult::Refused(response) => {
                     let is_head = self.received.starts_with(b"HEAD ");
                     let bytes = response.finished(false).to_bytes(is_head);
                     self.send(bytes, AfterResponse::Linger, now);
-                    return ReadResult::Refused;
+                    return None;
                 }
             }
         }
@@ -300,61 +292,57 @@ impl Client {
             || has_passed(MAX_HEAD_BYTES)
     }
 
-    /// Writes the pending response. Returns `None` if the socket would block, and otherwise whether
-    /// the connection stays open.
-    fn write(&mut self, now: Instant) -> Option<bool> {
+    /// Writes the pending response. Returns `None` if it is written and the connection stays open.
+    fn write(&mut self, now: Instant) -> Option<Progress> {
         let Phase::Writing {
             response,
             written,
             then,
         } = &mut self.phase
         else {
-            return Some(true);
+            return None;
         };
         while *written < response.len() {
             match self.stream.write(&response[*written..]) {
-                Ok(0) => return Some(false),
+                Ok(0) => return Some(Progress::Closed),
                 Ok(count) => *written += count,
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
-                Err(error) if error.kind() == ErrorKind::WouldBlock => return None,
-                Err(_) => return Some(false),
+                Err(error) if error.kind() == ErrorKind::WouldBlock => {
+                    return Some(Progress::Blocked);
+                }
+                Err(_) => return Some(Progress::Closed),
             }
         }
         match *then {
             AfterResponse::KeepAlive => self.enter(Phase::Reading, IDLE_LIMIT, now),
-            AfterResponse::Close => return Some(false),
+            AfterResponse::Close => return Some(Progress::Closed),
             AfterResponse::Linger => {
                 let _ = self.stream.shutdown(Shutdown::Write);
                 let left = LINGER_BYTES;
                 self.enter(Phase::Lingering { left }, LINGER_LIMIT, now);
             }
         }
-        Some(true)
+        None
     }
 
-    /// Reads and discards input from the client. Returns `None` if the socket would block. Returns
-    /// `Some(false)`, which closes the connection, after EOF, an error, or `LINGER_BYTES` of input.
-    fn linger(&mut self) -> Option<bool> {
+    /// Reads and discards input from the client. The connection is closed after EOF,
+    /// an error, or `LINGER_BYTES` of input.
+    fn linger(&mut self) -> Option<Progress> {
         let Phase::Lingering { left } = &mut self.phase else {
-            return Some(true);
+            return None;
         };
         let mut buffer = [0; MAX_HEAD_BYTES];
         loop {
             match self.stream.read(&mut buffer) {
                 Ok(count) if count > 0 && count < *left => *left -= count,
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
-                Err(error) if error.kind() == ErrorKind::WouldBlock => return None,
-                _ => return Some(false),
+                Err(error) if error.kind() == ErrorKind::WouldBlock => {
+                    return Some(Progress::Blocked);
+                }
+                _ => return Some(Progress::Closed),
             }
         }
     }
-}
-
-enum ReadResult {
-    Blocked,
-    Request(RequestHead),
-    Refused,
-    Ended,
 }
 
 /// Inserts a `Connection` header after the status line of `response`. Its value is `keep-alive` or

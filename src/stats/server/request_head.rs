@@ -1,8 +1,6 @@
 //! Parses and validates the head of an HTTP request. The result is a request or an error response.
 //! This module does no I/O.
 
-use std::borrow::Cow;
-
 use super::host::HostHeader;
 use crate::config::HostPattern;
 use crate::stats::request::{Access, HEALTH_PATH, is_probe};
@@ -252,22 +250,12 @@ fn single_header<'a>(
 
 /// Returns the values of all headers called `name`, joined with commas (RFC 9110, section 5.3).
 /// Returns an empty string if there is no such header.
-fn list_header<'a>(
-    request: &httparse::Request<'_, 'a>,
+fn list_header(
+    request: &httparse::Request<'_, '_>,
     name: &'static str,
-) -> Result<Cow<'a, str>, Response> {
-    let mut joined = Cow::Borrowed("");
-    for value in header_values(request, name) {
-        let value = value?;
-        if joined.is_empty() {
-            joined = Cow::Borrowed(value);
-        } else {
-            let joined = joined.to_mut();
-            joined.push(',');
-            joined.push_str(value);
-        }
-    }
-    Ok(joined)
+) -> Result<String, Response> {
+    let values: Result<Vec<_>, _> = header_values(request, name).collect();
+    Ok(values?.join(","))
 }
 
 fn header_values<'a>(

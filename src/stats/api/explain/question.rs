@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use crate::config::{self, KeyType, MAX_SLICE_END, ServiceSettings};
+use crate::config::{self, KeyType, MAX_SLICE_END, Protocol, ServiceSettings};
 use crate::control::command::ExplainQuery;
 use crate::net::address::Port;
 use crate::proxy::generation::Generation;
@@ -183,20 +183,13 @@ impl<'g> Question<'g> {
 /// `tcpffee connections`) and `udp/53` (as in a portmap) are accepted.
 fn ports(text: &str) -> Result<Vec<Port>, String> {
     let lower = text.to_ascii_lowercase();
-    let found = match lower.split_once('/') {
-        None => lower
-            .parse()
-            .ok()
-            .map(|it| vec![Port::Tcp(it), Port::Udp(it)]),
-        Some(("tcp", number) | (number, "tcp")) => {
-            number.parse().ok().map(|it| vec![Port::Tcp(it)])
-        }
-        Some(("udp", number) | (number, "udp")) => {
-            number.parse().ok().map(|it| vec![Port::Udp(it)])
-        }
-        Some(_) => None,
+    let (number, protocols) = match lower.split_once('/') {
+        Some(("tcp", number) | (number, "tcp")) => (number, &[Protocol::Tcp][..]),
+        Some(("udp", number) | (number, "udp")) => (number, &[Protocol::Udp][..]),
+        _ => (&*lower, &Protocol::ALL[..]),
     };
-    found.ok_or_else(|| {
+    let ports = |number| protocols.iter().map(|&it| Port::new(it, number)).collect();
+    number.parse().map(ports).map_err(|_| {
         format!(
             "port: found {}, expected a port such as 5280 or udp/53",
             quoted(text)

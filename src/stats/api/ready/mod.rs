@@ -160,7 +160,7 @@ impl Statistics {
             });
         let better = match &not_ready {
             Some(NotReady::Better(node, _) | NotReady::BesideMajority(node)) => {
-                peer_hosts(&self.sources.proxy.in_force().config.peers).remove(node)
+                self.host_names().remove(node)
             }
             _ => None,
         };
