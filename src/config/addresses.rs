@@ -338,15 +338,9 @@ impl IpNetwork {
 /// Returns the number of leading bits that two addresses share, or `None` if their IP families
 /// differ.
 pub(crate) fn common_prefix(one: IpAddr, other: IpAddr) -> Option<u32> {
-    match (one, other) {
-        (IpAddr::V4(one), IpAddr::V4(other)) => {
-            Some((one.to_bits() ^ other.to_bits()).leading_zeros())
-        }
-        (IpAddr::V6(one), IpAddr::V6(other)) => {
-            Some((one.to_bits() ^ other.to_bits()).leading_zeros())
-        }
-        _ => None,
-    }
+    let unused_bits = 128 - u32::from(family_bits(one));
+    let equal_bits = (bits(one) ^ bits(other)).leading_zeros();
+    (one.is_ipv4() == other.is_ipv4()).then(|| equal_bits - unused_bits)
 }
 
 impl fmt::Display for IpNetwork {
@@ -461,10 +455,8 @@ impl IpRange {
         if let Some((address, prefix)) = text.split_once('/') {
             return Err(range_of_network(address.trim(), prefix.trim()));
         }
-        let (first, last) = match text.split_once('-') {
-            Some((first, last)) => (source_address(first)?, source_address(last)?),
-            None => (source_address(text)?, source_address(text)?),
-        };
+        let (first, last) = text.split_once('-').unwrap_or((text, text));
+        let (first, last) = (source_address(first)?, source_address(last)?);
         if first.is_ipv4() != last.is_ipv4() {
             return Err(Some(
                 "a range whose first and last address have the same IP family".to_owned(),

@@ -68,22 +68,6 @@ fn movable_addresses(entry: &Entry<'_>, config: &ProcessSettings) {
     }
 }
 
-/// Pairs each parsed element of an array of tables with its TOML table, so that problems can be
-/// reported at the right position.
-fn zip_with_tables<'a, T>(
-    entry: Option<Entry<'a>>,
-    elements: impl IntoIterator<Item = T, IntoIter: ExactSizeIterator>,
-) -> impl Iterator<Item = (T, Table<'a>)> {
-    let elements = elements.into_iter();
-    let entries = entry.and_then(|entry| entry.elements()).unwrap_or_default();
-    let tables: Vec<Table<'a>> = entries.iter().filter_map(Entry::as_table).collect();
-    // Return no pairs if invalid elements were dropped, because the remaining elements can then no
-    // longer be matched to their tables.
-    let is_complete = tables.len() == elements.len();
-    let tables = if is_complete { tables } else { Vec::new() };
-    elements.zip(tables)
-}
-
 /// Checks `raft_heartbeat` and `raft_election_timeout` against each other and against their limits.
 fn elections(top: &Table<'_>, config: &ProcessSettings) {
     let (heartbeat, election) = (config.raft_heartbeat, config.raft_election_timeout);
@@ -122,7 +106,9 @@ fn peers(top: &Table<'_>, config: &ProcessSettings) {
     let Some(entry) = top.get("peers") else {
         return;
     };
-    for (at, (peer, table)) in zip_with_tables(Some(entry.clone()), &config.peers).enumerate() {
+    // If a peer could not be read, the tables do not line up with the peers.
+    let tables = Some(super::peers::tables(top)).filter(|it| it.len() == config.peers.len());
+    for (at, (peer, table)) in config.peers.iter().zip(tables.iter().flatten()).enumerate() {
         let earlier = &config.peers[..at];
         if let Some(same) = earlier
             .iter()

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, HashMap};
 
 use super::addresses::{TargetAddr, canonical, plain_name};
-use super::choices::FallAction;
-use super::choices::{HttpMethod, Protocol, ProxyHeader};
+use super::choices::HttpMethod;
+use super::choices::{FallAction, Protocol, ProxyHeader};
 use super::client_key::{ClientKey, ClientPattern};
 use super::group_settings::{GroupSettings, Origin};
 use super::healthchecks::{HealthCheck, KindOfCheck, TlsCheck};
@@ -196,11 +196,7 @@ fn healthchecks(entry: &Entry<'_>, checks: &[Table<'_>], group: &GroupSettings) 
 /// Reports health check settings that do not fit the check's protocol, such as TLS over UDP. Also
 /// reports a missing `port` if the group has no targets for that protocol.
 fn check_protocol(table: &Table<'_>, group: &GroupSettings, check: &HealthCheck) {
-    let error = |key: &str, sentence: &str| {
-        if let Some(entry) = table.get(key) {
-            entry.error(sentence);
-        }
-    };
+    let error = |key, sentence| table.error_at(key, sentence);
     let has_targets = |protocol| !group.targets_of(protocol).is_empty();
     if table.get("port").is_none()
         && !has_targets(check.protocol)
@@ -241,11 +237,6 @@ fn check_protocol(table: &Table<'_>, group: &GroupSettings, check: &HealthCheck)
 /// Reports health check keys that contradict each other, such as `steps` together with `http_`
 /// keys.
 fn check_kind(table: &Table<'_>, check: &HealthCheck) {
-    let error = |keys: &[&str], sentence: &str| {
-        for entry in keys.iter().filter_map(|key| table.get(key)) {
-            entry.error(sentence);
-        }
-    };
     let sends = check.steps.iter().any(|it| matches!(it, Step::Send(_)));
     let talks = sends || check.tls.is_on || check.header(None).is_some();
     let only_program =
@@ -254,23 +245,24 @@ fn check_kind(table: &Table<'_>, check: &HealthCheck) {
         KindOfCheck::Http(http) => {
             if !check.steps.is_empty() {
                 let sentence = "a check has either steps or http_ keys; write two checks";
-                error(&["steps"], sentence);
+                table.error_at("steps", sentence);
             }
-            error(&["command"], only_program);
+            table.error_at("command", only_program);
             if http.method == HttpMethod::Head {
                 let sentence = "the answer to HEAD has no body; use GET";
-                error(&["http_expect", "http_expect_regex"], sentence);
+                table.error_at("http_expect", sentence);
+                table.error_at("http_expect_regex", sentence);
             }
             if http.target == "*" && http.method != HttpMethod::Options {
-                error(&["http_target"], r#""*" needs http_method = "OPTIONS""#);
+                table.error_at("http_target", r#""*" needs http_method = "OPTIONS""#);
             }
         }
-        KindOfCheck::Command(_) if talks => error(&["command"], only_program),
+        KindOfCheck::Command(_) if talks => table.error_at("command", only_program),
         KindOfCheck::Tcp | KindOfCheck::Udp | KindOfCheck::Command(_) => {}
     }
     if check.tls.cert_file.is_none() {
-        error(
-            &["tls_key_file"],
+        table.error_at(
+            "tls_key_file",
             "a key needs its certificate; set tls_cert_file",
         );
     }

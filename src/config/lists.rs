@@ -98,10 +98,7 @@ impl Show for Vec<u16> {
 
 /// Reads the `ports` setting. It may be empty or missing if the service has UDP ports.
 pub(super) fn tcp_ports(top: &Table<'_>) -> Vec<u16> {
-    let is_empty = |key| {
-        let entry = top.get(key);
-        entry.is_none_or(|entry| entry.elements().is_some_and(|list| list.is_empty()))
-    };
+    let is_empty = |key| top.elements_of(key).is_empty();
     if is_empty("ports") && !is_empty("udp_ports") {
         return Vec::new();
     }
@@ -137,10 +134,7 @@ fn port_ranges<'a>(
     table: &Table<'a>,
     protocol: Protocol,
 ) -> impl Iterator<Item = (Entry<'a>, (u16, u16))> {
-    let elements = table
-        .get(protocol.ports_key())
-        .map(|entry| entry.elements().unwrap_or_else(|| vec![entry]));
-    let elements = elements.into_iter().flatten();
+    let elements = table.elements_of(protocol.ports_key()).into_iter();
     elements.filter_map(|element| port_range(&element).map(|range| (element, range)))
 }
 
@@ -203,20 +197,14 @@ pub(super) fn bind_scopes(table: &Table<'_>) -> BTreeMap<IpAddr, u32> {
 /// Returns the strings in the list `key`, sorted and without duplicates. Other values are skipped
 /// without an error.
 pub(super) fn texts(table: &Table<'_>, key: &str) -> Vec<String> {
-    let elements = table
-        .get(key)
-        .map(|it| it.elements().unwrap_or_else(|| vec![it]));
-    let elements = elements.into_iter().flatten();
+    let elements = table.elements_of(key).into_iter();
     let texts = elements.filter_map(|it| it.value.get_ref().as_str().map(str::to_owned));
     texts.collect::<BTreeSet<_>>().into_iter().collect()
 }
 
 /// Returns the element of `bind_addr` that contains `ip`, for reporting its position.
 pub(super) fn element_with_address<'a>(top: &Table<'a>, ip: IpAddr) -> Option<Entry<'a>> {
-    let entry = top.get("bind_addr")?;
-    let elements = entry.elements().unwrap_or_else(|| vec![entry]);
-    let mut elements = elements.into_iter();
-    elements.find(|element| {
+    top.elements_of("bind_addr").into_iter().find(|element| {
         let text = element.value.get_ref().as_str();
         text.and_then(listener_address) == Some(ip)
     })
@@ -244,12 +232,8 @@ impl Value for Vec<IpRange> {
             };
             let range = match IpRange::parse(text) {
                 Ok(range) => range,
-                Err(Some(expected)) => {
-                    element.reject_for(expected);
-                    continue;
-                }
-                Err(None) => {
-                    element.reject();
+                Err(expected) => {
+                    element.reject_for(expected.unwrap_or_else(|| element.takes().expected()));
                     continue;
                 }
             };

@@ -18,7 +18,7 @@ pub(crate) fn interface_macs() -> Result<Vec<MacAddress>, MacAddressError> {
 
 /// Returns the elements of `[[peers]]` that are tables. Other elements are skipped here, and
 /// reported when the peers' settings are read.
-fn tables<'a>(top: &Table<'a>) -> Vec<Table<'a>> {
+pub(super) fn tables<'a>(top: &Table<'a>) -> Vec<Table<'a>> {
     let peers = top.get("peers").and_then(|entry| entry.elements());
     peers.iter().flatten().filter_map(Entry::as_table).collect()
 }

@@ -176,11 +176,8 @@ impl From<Problem> for Problems {
 
 impl fmt::Display for Problems {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (at, problem) in self.iter().enumerate() {
-            let separator = if at == 0 { "" } else { "\n" };
-            write!(f, "{separator}{problem:#}")?;
-        }
-        Ok(())
+        let lines = Vec::from_iter(self.iter().map(|problem| format!("{problem:#}")));
+        f.write_str(&lines.join("\n"))
     }
 }
 

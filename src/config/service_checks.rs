@@ -5,7 +5,7 @@ use std::net::Ipv6Addr;
 use std::time::Duration;
 
 use super::addresses::{IpNetwork, show_ports};
-use super::choices::Balance;
+use super::choices::{Balance, Protocol};
 use super::client_key::{ClientKey, MessagePart};
 use super::group_settings::GroupSettings;
 use super::scopes::INHERITED_KEYS;
@@ -25,18 +25,7 @@ pub(super) fn check_service(
     limits(table, process, config, groups);
     expiration(table, process, config);
     first_message(table, config, key);
-    unlistened_ports(
-        table,
-        config,
-        "first_message_ports",
-        config.first_message_ports.as_deref(),
-    );
-    unlistened_ports(
-        table,
-        config,
-        "send_proxy_ports",
-        config.send_proxy_ports.as_deref(),
-    );
+    unlistened_ports(table, config);
     if let Some(entry) = table.get("send_proxy_ports")
         && groups.iter().all(|it| it.send_proxy.is_none())
         && !table.report.has_errors()
@@ -364,23 +353,21 @@ fn first_message(top: &Table<'_>, config: &ServiceSettings, key: &ClientKey) {
 }
 
 /// Warns about those `ports` of the setting `name` that are not listening ports.
-fn unlistened_ports(
-    top: &Table<'_>,
-    config: &ServiceSettings,
-    name: &'static str,
-    ports: Option<&[u16]>,
-) {
-    let is_listened = |port: &u16| {
-        config.ports.binary_search(port).is_ok() || config.udp_ports.binary_search(port).is_ok()
-    };
-    let ports = ports.into_iter().flatten().copied();
-    let not_listened = show_ports(ports.filter(|port| !is_listened(port)));
-    if let Some(entry) = top.get(name)
-        && !not_listened.is_empty()
-        && !top.report.has_errors()
-    {
-        entry.warn(format!(
-            "without effect for {not_listened}: not listed in ports"
-        ));
+fn unlistened_ports(top: &Table<'_>, config: &ServiceSettings) {
+    let is_listened = |&port: &u16| Protocol::ALL.iter().any(|&it| config.has_port(it, port));
+    for (name, ports) in [
+        ("first_message_ports", &config.first_message_ports),
+        ("send_proxy_ports", &config.send_proxy_ports),
+    ] {
+        let ports = ports.iter().flatten().copied();
+        let not_listened = show_ports(ports.filter(|port| !is_listened(port)));
+        if let Some(entry) = top.get(name)
+            && !not_listened.is_empty()
+            && !top.report.has_errors()
+        {
+            entry.warn(format!(
+                "without effect for {not_listened}: not listed in ports"
+            ));
+        }
     }
 }

@@ -1,6 +1,7 @@
 //! Finds listeners that collide with each other, or whose port the kernel may give to an outgoing
 //! connection.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::net::{IpAddr, SocketAddr};
 use std::ops::RangeInclusive;
@@ -66,15 +67,10 @@ fn between_services(table: &Table<'_>, service: &ServiceSettings, earlier: &Serv
     for protocol in Protocol::ALL {
         let is_taken = |port: &u16| earlier.ports_of(protocol).binary_search(port).is_ok();
         let taken = show_ports(service.ports_of(protocol).iter().copied().filter(is_taken));
-        if let Some(entry) = table
-            .get(protocol.ports_key())
-            .filter(|_| !taken.is_empty())
-        {
-            entry.error(format!(
-                "{}{} has {taken} too; use other ports, or give each service its own bind_addr",
-                earlier.prefix(),
-                protocol.ports_key()
-            ));
+        if !taken.is_empty() {
+            let (prefix, key) = (earlier.prefix(), protocol.ports_key());
+            let remedy = "use other ports, or give each service its own bind_addr";
+            table.error_at(key, format!("{prefix}{key} has {taken} too; {remedy}"));
         }
     }
 }
@@ -123,12 +119,9 @@ fn between_sockets(
         Some(_) => (socket, earlier),
         None => (earlier, socket),
     };
-    if let Some(entry) = top.get(key) {
-        entry.error(format!(
-            "{address} collides with {}; use another port",
-            described(top, other)
-        ));
-    }
+    let other = described(top, other);
+    let sentence = format!("{address} collides with {other}; use another port");
+    top.error_at(key, sentence);
 }
 
 fn with_client_listener(
@@ -229,26 +222,18 @@ impl OutgoingPorts {
         self.reserved.iter().any(|range| range.contains(&port))
     }
 
-    /// Returns the ephemeral ports on which any service listens, in ascending order.
-    fn among(&self, config: &ProcessSettings, protocol: Protocol) -> Vec<u16> {
-        let ports = config.all_ports(protocol).into_iter();
-        ports.filter(|&port| self.has(port)).collect()
-    }
-
     /// Warns if the configuration listens on an ephemeral port, or if all ephemeral ports are
     /// reserved.
     pub fn warn(&self, top: &Table<'_>, config: &ProcessSettings) {
-        let mut taken = self.among(config, Protocol::Tcp);
-        let mut key = (!taken.is_empty()).then_some("ports");
-        let mut shown = Vec::new();
-        if !taken.is_empty() {
-            shown.push(show_ports(taken.iter().copied()));
-        }
-        let udp = self.among(config, Protocol::Udp);
-        if !udp.is_empty() {
-            key.get_or_insert("udp_ports");
-            shown.push(format!("UDP {}", show_ports(udp.iter().copied())));
-            taken.extend(udp);
+        let (mut key, mut shown, mut taken) = (None, Vec::new(), Vec::new());
+        for protocol in Protocol::ALL {
+            let mut ports = config.all_ports(protocol);
+            ports.retain(|&port| self.has(port));
+            if !ports.is_empty() {
+                key.get_or_insert(protocol.ports_key());
+                taken.extend(&ports);
+                shown.push(format!("{}{}", protocol.label(), show_ports(ports)));
+            }
         }
         for (name, socket) in sockets(config) {
             if self.has(socket.port()) {
@@ -308,11 +293,8 @@ impl OutgoingPorts {
     /// Returns a value for `net.ipv4.ip_local_reserved_ports` that adds `ports` to the ports
     /// already reserved.
     fn reserved_with(&self, ports: Vec<u16>) -> String {
-        let mut all: Vec<u16> = self.reserved.iter().cloned().flatten().collect();
-        all.extend(ports);
-        all.sort_unstable();
-        all.dedup();
-        show_ports(all).replace(' ', "")
+        let all = self.reserved.iter().cloned().flatten().chain(ports);
+        show_ports(BTreeSet::from_iter(all)).replace(' ', "")
     }
 }
 

@@ -6,6 +6,7 @@ use regex_lite::{Regex, RegexBuilder};
 
 use super::table::Entry;
 use super::value::{Show, Value};
+use crate::util::bytes::hex_digit;
 use crate::util::{counted, joined};
 
 /// The maximum number of steps in one health check.
@@ -74,11 +75,7 @@ fn latin1(bytes: &[u8]) -> String {
 
 impl PartialEq for Pattern {
     fn eq(&self, other: &Pattern) -> bool {
-        match (self, other) {
-            (Pattern::Bytes(own), Pattern::Bytes(other)) => own == other,
-            (Pattern::Regex(own, _), Pattern::Regex(other, _)) => own == other,
-            _ => false,
-        }
+        self.key_and_bytes() == other.key_and_bytes()
     }
 }
 
@@ -221,10 +218,7 @@ fn escaped_byte(rest: &mut impl Iterator<Item = u8>) -> Option<u8> {
         b't' => Some(b'\t'),
         b'0' => Some(0),
         itself @ (b'\\' | b'"' | b'\'') => Some(itself),
-        b'x' => {
-            let mut digit = || char::from(rest.next()?).to_digit(16);
-            u8::try_from(digit()? * 16 + digit()?).ok()
-        }
+        b'x' => Some(hex_digit(rest.next()?)? << 4 | hex_digit(rest.next()?)?),
         _ => None,
     }
 }

@@ -74,6 +74,17 @@ impl<'a> Table<'a> {
         self.get(name).filter(|_| self.values.contains_key(name))
     }
 
+    /// Returns the elements of a key's array, or its single value. Reports no problems.
+    pub fn elements_of(&self, name: &str) -> Vec<Entry<'a>> {
+        let elements = |entry: Entry<'a>| entry.elements().unwrap_or_else(|| vec![entry]);
+        self.get(name).map(elements).unwrap_or_default()
+    }
+
+    /// Reports an error at the value of a key, if the key is set.
+    pub fn error_at(&self, name: &str, sentence: impl Into<String>) {
+        self.get(name).inspect(|entry| entry.error(sentence));
+    }
+
     /// Returns the entry for `name` from this table or, if the key is inherited, from the fallback
     /// table. Returns `None` if neither sets it.
     pub fn get(&self, name: &str) -> Option<Entry<'a>> {
@@ -421,12 +432,8 @@ impl<'a> Entry<'a> {
     /// Returns the value as a table, or `None` if it is not one. Nothing is reported.
     pub fn as_table(&self) -> Option<Table<'a>> {
         Some(Table {
-            report: self.report,
             values: self.value.get_ref().as_table()?,
-            span: self.key_span.clone(),
-            path: self.path.clone(),
-            keys: &[],
-            defaults: None,
+            ..self.as_empty_table()
         })
     }
 

@@ -10,134 +10,107 @@ use super::variables::{RUST_LOG, VARIABLES};
 /// The maximum number of names in one "did you mean" suggestion.
 const MAX_SUGGESTED: usize = 3;
 
-/// Names that other programs use for tcpffee's settings, for "did you mean" suggestions. Each row
-/// has three parts: the table in which the names may appear, the foreign names separated by spaces,
-/// and the tcpffee keys to suggest. A suggested key that belongs in another table has its full
-/// path.
-const FOREIGN_NAMES: &[(&str, &str, &[&str])] = &[
+/// Names that other programs use for tcpffee's settings, for "did you mean" suggestions. The rows
+/// are grouped by the table in which the names may appear.
+const FOREIGN_NAMES: [(&str, &[ForeignNames]); 4] = [
+    ("", AT_TOP),
+    ("groups.N", IN_GROUP),
+    ("groups.N.healthchecks[]", IN_CHECK),
+    ("peers[]", IN_PEER),
+];
+
+/// Foreign names separated by spaces, and the tcpffee keys to suggest. A suggested key that belongs
+/// in another table has its full path.
+type ForeignNames = (&'static str, &'static [&'static str]);
+
+const AT_TOP: &[ForeignNames] = &[
     (
-        "",
         "address addr bind bind_address host hostname interface ip listen_addr listen_address",
         &["bind_addr"],
     ),
     (
-        "",
         "frontend frontends listen listener listeners",
         &["ports", "bind_addr"],
     ),
     (
-        "",
         "backend backends pool pools server target targets upstream upstreams",
         &["servers", "groups"],
     ),
-    ("", "bindv6only ipv6only v6only", &["ipv6_only"]),
-    ("", "portmap proxy_pass", &["groups.N.portmap"]),
+    ("bindv6only ipv6only v6only", &["ipv6_only"]),
+    ("portmap proxy_pass", &["groups.N.portmap"]),
     (
-        "",
         "check checks health health_check health_checks healthcheck",
         &["healthchecks"],
     ),
-    ("", "timeout timeouts", &["connect_timeout", "idle_timeout"]),
+    ("timeout timeouts", &["connect_timeout", "idle_timeout"]),
     (
-        "",
         "algorithm lb lb_method lb_policy method policy scheduler strategy",
         &["balance"],
     ),
     (
-        "",
         "connections maxconn worker_connections",
         &["max_connections"],
     ),
     (
-        "",
         "nbthread threads worker_processes worker_threads",
         &["workers"],
     ),
     (
-        "",
         "admin api dashboard http metrics prometheus statistics stats",
         &["stats_bind_socket"],
     ),
     (
-        "",
         "allowed_hosts host_names hosts server_name server_names",
         &["stats_hosts"],
     ),
-    ("", "cluster members nodes replicas seeds", &["peers"]),
+    ("cluster members nodes replicas seeds", &["peers"]),
     (
-        "",
         "affinity expire expires persistence session_timeout stick stickiness ttl",
         &["expiration"],
     ),
-    ("", "whitelist", &["allow"]),
-    ("", "blacklist block blocklist", &["deny"]),
+    ("whitelist", &["allow"]),
+    ("blacklist block blocklist", &["deny"]),
     (
-        "",
         "proxy_protocol",
         &["accept_proxy_from", "groups.N.send_proxy"],
     ),
-    ("", "password psk secret", &["peer_secret_file"]),
+    ("password psk secret", &["peer_secret_file"]),
+];
+
+const IN_GROUP: &[ForeignNames] = &[
     (
-        "groups.N",
         "addr address addresses backend backends destination endpoint host hostname hosts ip \
          port ports server servers target targets upstream url",
         &["portmap"],
     ),
+    ("check checks health healthcheck", &["healthchecks"]),
+    ("connections limit maxconn", &["max_connections"]),
+    ("down enabled maintenance", &["disabled"]),
+    ("proxy_protocol", &["send_proxy"]),
+    ("ratio share", &["weight"]),
+    ("timeout", &["connect_timeout", "idle_timeout"]),
+];
+
+const IN_CHECK: &[ForeignNames] = &[
     (
-        "groups.N",
-        "check checks health healthcheck",
-        &["healthchecks"],
-    ),
-    (
-        "groups.N",
-        "connections limit maxconn",
-        &["max_connections"],
-    ),
-    ("groups.N", "down enabled maintenance", &["disabled"]),
-    ("groups.N", "proxy_protocol", &["send_proxy"]),
-    ("groups.N", "ratio share", &["weight"]),
-    ("groups.N", "timeout", &["connect_timeout", "idle_timeout"]),
-    (
-        "groups.N.healthchecks[]",
         "endpoint path request target type uri url",
         &["http_target"],
     ),
-    (
-        "groups.N.healthchecks[]",
-        "code expected_status status status_code",
-        &["http_status"],
-    ),
-    (
-        "groups.N.healthchecks[]",
-        "expect",
-        &["steps", "http_status"],
-    ),
-    ("groups.N.healthchecks[]", "expect_regex send", &["steps"]),
-    ("groups.N.healthchecks[]", "https ssl", &["tls"]),
-    ("groups.N.healthchecks[]", "server_name sni", &["tls_name"]),
-    (
-        "groups.N.healthchecks[]",
-        "failures max_fails retries unhealthy_threshold",
-        &["fall"],
-    ),
-    (
-        "groups.N.healthchecks[]",
-        "healthy_threshold passes successes",
-        &["rise"],
-    ),
-    (
-        "groups.N.healthchecks[]",
-        "on_fail on_failure",
-        &["fall_action"],
-    ),
-    (
-        "groups.N.healthchecks[]",
-        "delay every frequency inter period",
-        &["interval"],
-    ),
-    ("peers[]", "addr address ip name", &["host"]),
-    ("peers[]", "id mac node node_id", &["mac_address"]),
-    ("peers[]", "port", &["ports"]),
+    ("code expected_status status status_code", &["http_status"]),
+    ("expect", &["steps", "http_status"]),
+    ("expect_regex send", &["steps"]),
+    ("https ssl", &["tls"]),
+    ("server_name sni", &["tls_name"]),
+    ("failures max_fails retries unhealthy_threshold", &["fall"]),
+    ("healthy_threshold passes successes", &["rise"]),
+    ("on_fail on_failure", &["fall_action"]),
+    ("delay every frequency inter period", &["interval"]),
+];
+
+const IN_PEER: &[ForeignNames] = &[
+    ("addr address ip name", &["host"]),
+    ("id mac node node_id", &["mac_address"]),
+    ("port", &["ports"]),
 ];
 
 /// Reports every unknown key in `table` and in its nested tables. `pattern` is the table's generic
@@ -205,8 +178,9 @@ fn suggested_key(name: &str, table: &str) -> Option<String> {
         return Some(quoted(&[known]));
     }
     let like = if table == "services.N" { "" } else { table };
-    let mut usual = FOREIGN_NAMES.iter().filter(|(of, _, _)| *of == like);
-    if let Some((_, _, keys)) = usual.find(|(_, names, _)| names.split(' ').any(|it| it == plain)) {
+    let of_table = FOREIGN_NAMES.iter().filter(|(of, _)| *of == like);
+    let mut usual = of_table.flat_map(|(_, rows)| *rows);
+    if let Some((_, keys)) = usual.find(|(names, _)| names.split(' ').any(|it| it == plain)) {
         return Some(quoted(keys));
     }
     if let Some(near) = nearest(name, here.iter().copied()) {
@@ -307,7 +281,8 @@ mod tests {
 
     #[test]
     fn usual_names_lead_to_existing_keys() {
-        for (table, names, keys) in FOREIGN_NAMES {
+        let rows = FOREIGN_NAMES.map(|(table, rows)| rows.iter().map(move |row| (table, row)));
+        for (table, (names, keys)) in rows.into_iter().flatten() {
             let here = names_below(table);
             for key in *keys {
                 let is_known =
