@@ -3,10 +3,9 @@
 
 use std::fmt::{self, Write};
 
-use sha2::{Digest, Sha256};
-
 use crate::config::{CheckHeader, HealthCheck, HttpCheck, KindOfCheck, Protocol};
 use crate::groups::StickId;
+use crate::util::stable_hash;
 
 /// The id of a health check: a hash of its definition. It is displayed as 16 hexadecimal digits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -39,7 +38,7 @@ impl CheckId {
         put(&mut text, "fall_action", format_args!("{fall_action:?}"));
         put(&mut text, "interval_ns", interval.as_nanos());
         put(&mut text, "timeout_ns", timeout.as_nanos());
-        CheckId(hash(&text))
+        CheckId(stable_hash(&text))
     }
 }
 
@@ -66,7 +65,7 @@ pub struct ProbeId(u64);
 impl ProbeId {
     /// Returns the hash of the settings that decide what `check` sends and expects.
     pub fn of(check: &HealthCheck) -> ProbeId {
-        ProbeId(hash(&probe_text(check)))
+        ProbeId(stable_hash(&probe_text(check)))
     }
 }
 
@@ -152,12 +151,6 @@ fn put_http(text: &mut String, http: &HttpCheck) {
 fn put(text: &mut String, key: &str, value: impl fmt::Display) {
     let value = value.to_string();
     writeln!(text, "{key} {} {value}", value.len()).expect("writing to a String cannot fail");
-}
-
-fn hash(text: &str) -> u64 {
-    let digest = Sha256::digest(text.as_bytes());
-    let first = digest.first_chunk().expect("a SHA-256 has 32 bytes");
-    u64::from_be_bytes(*first)
 }
 
 #[cfg(test)]

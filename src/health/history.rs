@@ -109,19 +109,12 @@ impl Default for Durations {
 impl Durations {
     /// Returns each histogram with the name of its kind of check.
     pub(super) fn by_protocol(&mut self) -> [(&'static str, &mut Histogram); 5] {
-        let Durations {
-            tcp,
-            http,
-            https,
-            udp,
-            command,
-        } = self;
         [
-            ("tcp", tcp),
-            ("http", http),
-            ("https", https),
-            ("udp", udp),
-            ("command", command),
+            ("tcp", &mut self.tcp),
+            ("http", &mut self.http),
+            ("https", &mut self.https),
+            ("udp", &mut self.udp),
+            ("command", &mut self.command),
         ]
     }
 

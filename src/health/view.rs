@@ -122,8 +122,7 @@ impl HealthView {
             return Vec::new();
         };
         let mut found = Vec::new();
-        let mut last = None;
-        while let Some(group) = self.next_checked_group(last) {
+        for group in self.checked_groups() {
             let checks = self.checks.read();
             let now = self.clock.now();
             found.extend(
@@ -133,7 +132,6 @@ impl HealthView {
                     Some(format!("group {}, {message}", checks.handle_of(group)))
                 }),
             );
-            last = Some(group);
         }
         found
     }
@@ -204,13 +202,13 @@ impl HealthView {
     /// Returns all checks, sorted by group and check id. All targets are included, but without
     /// their `history`.
     pub fn checks(&self) -> Vec<CheckView> {
-        let mut checks = Vec::new();
-        let mut last = None;
-        while let Some(group) = self.next_checked_group(last) {
-            checks.extend(self.views(group, None));
-            last = Some(group);
-        }
-        checks
+        let groups = self.checked_groups();
+        groups.flat_map(|it| self.views(it, None)).collect()
+    }
+
+    fn checked_groups(&self) -> impl Iterator<Item = GroupId> {
+        let first = self.next_checked_group(None);
+        std::iter::successors(first, |&it| self.next_checked_group(Some(it)))
     }
 
     /// Returns the lowest id above `after` of a group that has checks. With `None`, the search

@@ -16,17 +16,6 @@ use super::{
     Check, CheckedGroup, CheckedTarget, Checks, Position, TargetKey, Watch, times_in_a_row,
 };
 
-/// The check of the previous configuration, if any, that corresponds to a check of the new
-/// configuration.
-enum Previous<'a> {
-    /// The previous check has the same definition, so the check continues with its whole state.
-    Same(&'a Check),
-    /// The previous check differed only in `rise`, `fall`, `interval`, `timeout` or `fall_action`.
-    /// The targets keep their states, but their counts of results in a row restart.
-    OtherThresholds(&'a Check),
-    None,
-}
-
 impl Checks {
     /// Builds the checks for a new plan, carrying over the states of matching checks in `self`.
     /// Also sets the groups' statuses in `plan`.
@@ -45,8 +34,8 @@ impl Checks {
             let before = before.get(&planned.stick_id);
             let before = before.map_or(&[][..], |group| &group.checks);
             let checks = planned.checks.iter().map(|check| {
-                let previous = Previous::find(check, before, &planned.checks);
-                next.new_check(check, &previous)
+                let previous = find_previous(check, before, &planned.checks);
+                next.new_check(check, previous)
             });
             let group = CheckedGroup {
                 stick_id: planned.stick_id,
@@ -62,22 +51,21 @@ impl Checks {
         next
     }
 
-    fn new_check(&mut self, planned: &PlannedCheck, previous: &Previous<'_>) -> Check {
+    fn new_check(&mut self, planned: &PlannedCheck, previous: Option<&Check>) -> Check {
         let targets = planned.targets.iter();
         let targets = targets.map(|target| self.new_target(planned, target, previous));
         let targets = targets.collect();
         let (verdict, votes) = match previous {
-            Previous::Same(check) => (check.verdict, check.votes.clone()),
-            Previous::OtherThresholds(check) => (check.verdict, String::new()),
-            Previous::None => (CheckState::Passing, String::new()),
+            Some(check) if check.id == planned.id => (check.verdict, check.votes.clone()),
+            Some(check) => (check.verdict, String::new()),
+            None => (CheckState::Passing, String::new()),
         };
         // A server at a new address has not passed yet, but a hold that is due stays due.
         let is_same_server = planned
             .targets
             .iter()
-            .any(|it| previous.target(&it.target).is_some());
+            .any(|it| target_in(previous, &it.target).is_some());
         let watch = previous
-            .check()
             .map(|it| it.watch)
             .filter(|it| is_same_server || *it == Watch::Fallen);
         Check {
@@ -96,7 +84,7 @@ impl Checks {
         &mut self,
         check: &PlannedCheck,
         planned: &PlannedTarget,
-        previous: &Previous<'_>,
+        previous: Option<&Check>,
     ) -> CheckedTarget {
         let PlannedTarget { target, serves, .. } = planned;
         let new_probe = || {
@@ -104,9 +92,9 @@ impl Checks {
             probe.repeats_header = check.repeats_header;
             Arc::new(probe)
         };
-        let known = previous.target(target);
+        let known = target_in(previous, target);
         let (key, probe, streak) = match (previous, known) {
-            (Previous::Same(old), Some(known)) => {
+            (Some(old), Some(known)) if old.id == check.id => {
                 // Reuse the prepared check (`Probe`) only if all its settings are unchanged. An
                 // equal check id is not enough: the id covers neither the group's PROXY protocol
                 // header nor the content of a CA file.
@@ -216,31 +204,22 @@ impl Checks {
     }
 }
 
-impl<'a> Previous<'a> {
-    fn find(check: &PlannedCheck, before: &'a [Check], planned: &[PlannedCheck]) -> Previous<'a> {
-        if let Some(same) = before.iter().find(|old| old.id == check.id) {
-            return Previous::Same(same);
-        }
+/// Finds the check of the previous configuration that `check` continues. With the same definition,
+/// the whole state continues. If only `rise`, `fall`, `interval`, `timeout` or `fall_action` differ,
+/// the targets keep their states, but their counts of results in a row restart.
+fn find_previous<'a>(
+    check: &PlannedCheck,
+    before: &'a [Check],
+    planned: &[PlannedCheck],
+) -> Option<&'a Check> {
+    before.iter().find(|old| old.id == check.id).or_else(|| {
         let probe = ProbeId::of(&check.definition);
         let is_gone = |old: &&Check| planned.iter().all(|planned| planned.id != old.id);
         let mut gone = before.iter().filter(is_gone);
-        match gone.find(|old| ProbeId::of(&old.definition) == probe) {
-            Some(old) => Previous::OtherThresholds(old),
-            None => Previous::None,
-        }
-    }
+        gone.find(|old| ProbeId::of(&old.definition) == probe)
+    })
+}
 
-    fn check(&self) -> Option<&'a Check> {
-        match self {
-            Previous::Same(check) | Previous::OtherThresholds(check) => Some(check),
-            Previous::None => None,
-        }
-    }
-
-    fn target(&self, target: &TargetAddr) -> Option<&'a CheckedTarget> {
-        self.check()?
-            .targets
-            .iter()
-            .find(|known| known.target == *target)
-    }
+fn target_in<'a>(check: Option<&'a Check>, target: &TargetAddr) -> Option<&'a CheckedTarget> {
+    check?.targets.iter().find(|it| it.target == *target)
 }

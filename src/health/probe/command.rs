@@ -69,7 +69,11 @@ impl CommandProbe {
             Ok(started) => started,
             Err(error) => return Outcome::NotRun(why_not_started(&error)),
         };
-        let mut program = Program::new(child, output);
+        let mut program = Program {
+            child,
+            pipe: Some(output),
+            output: Vec::new(),
+        };
         let has_ended = program.await_end(deadline);
         let (status, output) = (children::finish(program.child), program.output);
         let code = status.as_ref().ok().and_then(ExitStatus::code);
@@ -192,14 +196,6 @@ struct Program {
 }
 
 impl Program {
-    fn new(child: Child, pipe: PipeReader) -> Program {
-        Program {
-            child,
-            pipe: Some(pipe),
-            output: Vec::new(),
-        }
-    }
-
     /// Collects the program's output until the program exits, the deadline passes, or the output is
     /// too large. Returns whether the program has exited. The program is not reaped, so that its
     /// process id cannot be reused yet.
