@@ -113,27 +113,19 @@ pub(super) fn different_keys(
 
 fn different_settings(agreed: &Agreed, own: &MemberConfig) -> Vec<String> {
     let seconds = |ms: u64| format!("{} s", Duration::from_millis(ms).as_secs_f64());
-    let settings = [
-        (
-            "expiration",
-            seconds(own.expiration_ms),
-            seconds(agreed.expiration_ms),
-        ),
-        (
-            "stick_table_max_entries",
-            own.max_entries.to_string(),
-            agreed.max_entries.to_string(),
-        ),
-        (
-            "stick_table_full",
-            own.full.to_string(),
-            agreed.full.to_string(),
-        ),
-    ];
-    let different = settings.iter().filter(|(_, own, agreed)| own != agreed);
-    different
-        .map(|(key, own, agreed)| difference(key, own, agreed))
-        .collect()
+    let mut lines = Vec::new();
+    if own.expiration_ms != agreed.expiration_ms {
+        let [own, agreed] = [own.expiration_ms, agreed.expiration_ms].map(seconds);
+        lines.push(difference("expiration", &own, &agreed));
+    }
+    if own.max_entries != agreed.max_entries {
+        let key = "stick_table_max_entries";
+        lines.push(difference(key, &own.max_entries, &agreed.max_entries));
+    }
+    if own.full != agreed.full {
+        lines.push(difference("stick_table_full", &own.full, &agreed.full));
+    }
+    lines
 }
 
 fn different_group_settings(number: &str, own: &MemberGroup, agreed: &AgreedGroup) -> Vec<String> {

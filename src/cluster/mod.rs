@@ -229,10 +229,7 @@ impl Cluster {
                 self.own
             ));
         }
-        match secrets(new) {
-            Ok(_) => Ok(()),
-            Err(error) => Err(error.to_string()),
-        }
+        secrets(new).map(drop).map_err(|error| error.to_string())
     }
 
     /// Applies a new configuration to the stick table and to both Raft groups.

@@ -13,7 +13,7 @@ use super::{
     Evacuation, FromLeaving, FromOther, Offer, Peer, Shared, check_rights, routes, with_each,
 };
 use crate::cluster;
-use crate::cluster::side_link::{ANSWER_TIMEOUT, Link, explain, out_of_order};
+use crate::cluster::side_link::{ANSWER_TIMEOUT, explain, out_of_order};
 use crate::config::NoQuorum;
 use crate::net::channel::is_closed;
 use crate::proxy::Proxy;
@@ -95,9 +95,7 @@ impl Shared {
             is_thorough,
         };
         let ask = |peer: &Peer| {
-            let secrets =
-                cluster::secrets(&self.proxy.in_force().config).map_err(io::Error::other)?;
-            let mut link = Link::connect(peer.address, &secrets, &self.addresses)?;
+            let mut link = cluster::notes::connect(peer.address, &self.proxy.in_force().config)?;
             link.send(&question)?;
             match link.answer(ANSWER_TIMEOUT) {
                 Ok(FromOther::Condition(condition)) => Ok(condition),

@@ -39,6 +39,8 @@ pub struct PathsCollide {
 /// such pair.
 pub fn check_distinct(environment: &Environment, config_path: &Path) -> Result<(), PathsCollide> {
     let pid_path = environment.pid_path();
+    let table = &environment.stick_table_save_path;
+    let checks = &environment.healthcheck_save_path;
     let files = [
         ("the configuration file", config_path.to_owned()),
         ("TCPFFEE_PID_PATH", pid_path.to_owned()),
@@ -46,37 +48,31 @@ pub fn check_distinct(environment: &Environment, config_path: &Path) -> Result<(
             "the control socket beside TCPFFEE_PID_PATH",
             control::socket_path(pid_path),
         ),
-        (
-            "TCPFFEE_STICK_TABLE_SAVE_PATH",
-            environment.stick_table_save_path.clone(),
-        ),
+        ("TCPFFEE_STICK_TABLE_SAVE_PATH", table.clone()),
         (
             "the lock beside TCPFFEE_STICK_TABLE_SAVE_PATH",
-            lock_file_path(&environment.stick_table_save_path),
+            lock_file_path(table),
         ),
         (
             "the new save beside TCPFFEE_STICK_TABLE_SAVE_PATH",
-            new_path(&environment.stick_table_save_path),
+            new_path(table),
         ),
         (
             "the record of groups beside TCPFFEE_STICK_TABLE_SAVE_PATH",
-            saved_groups::path_beside(&environment.stick_table_save_path),
+            saved_groups::path_beside(table),
         ),
         (
             "the session list beside TCPFFEE_STICK_TABLE_SAVE_PATH",
-            crate::recovery::path_beside(&environment.stick_table_save_path),
+            crate::recovery::path_beside(table),
         ),
-        (
-            "TCPFFEE_HEALTHCHECK_SAVE_PATH",
-            environment.healthcheck_save_path.clone(),
-        ),
+        ("TCPFFEE_HEALTHCHECK_SAVE_PATH", checks.clone()),
         (
             "the lock beside TCPFFEE_HEALTHCHECK_SAVE_PATH",
-            lock_file_path(&environment.healthcheck_save_path),
+            lock_file_path(checks),
         ),
         (
             "the new save beside TCPFFEE_HEALTHCHECK_SAVE_PATH",
-            new_path(&environment.healthcheck_save_path),
+            new_path(checks),
         ),
         ("TCPFFEE_RAFT_PATH", environment.raft_path.clone()),
     ];
@@ -174,18 +170,10 @@ pub(super) fn unwritable(
         Err(_) => (pid, pid_folder),
     };
     let mut files = Vec::from_iter(pid_folder.map(|folder| ("TCPFFEE_PID_PATH", pid, folder)));
-    files.extend([
-        (
-            "TCPFFEE_STICK_TABLE_SAVE_PATH",
-            &*environment.stick_table_save_path,
-            Folder::IsCreated,
-        ),
-        (
-            "TCPFFEE_HEALTHCHECK_SAVE_PATH",
-            &environment.healthcheck_save_path,
-            Folder::IsCreated,
-        ),
-    ]);
+    let table = &environment.stick_table_save_path;
+    let checks = &environment.healthcheck_save_path;
+    files.push(("TCPFFEE_STICK_TABLE_SAVE_PATH", table, Folder::IsCreated));
+    files.push(("TCPFFEE_HEALTHCHECK_SAVE_PATH", checks, Folder::IsCreated));
     if has_peers {
         files.push(("TCPFFEE_RAFT_PATH", raft, Folder::IsThePath));
     }

@@ -251,7 +251,9 @@ impl Supervisor {
         self.health.follow_names();
         self.proxy
             .refresh_targets(&|host| self.names.addresses_of(host));
-        self.mode.refresh_peers(&self.proxy.in_force().config);
+        if let Some(cluster) = self.mode.cluster() {
+            cluster.follow_names(&self.proxy.in_force().config);
+        }
     }
 }
 

@@ -186,18 +186,6 @@ impl Mode {
         }
     }
 
-    pub fn wake_cluster(&self) {
-        if let Mode::Clustered(cluster) = self {
-            cluster.wake();
-        }
-    }
-
-    pub fn refresh_peers(&self, config: &ProcessSettings) {
-        if let Mode::Clustered(cluster) = self {
-            cluster.follow_names(config);
-        }
-    }
-
     /// Carries out `tcpffee cluster form`, and sends the result to `reply`.
     pub fn form_cluster(&mut self, config: &ProcessSettings, yes: bool, reply: Reply) {
         match self {

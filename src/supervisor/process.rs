@@ -106,7 +106,9 @@ impl Supervisor {
         let _busy = self.watched.busy(ORDER_TIMEOUT);
         let (groups, mut process) = self.groups_and_process();
         groups.follow_cluster(&mut process);
-        self.mode.wake_cluster();
+        if let Some(cluster) = self.mode.cluster() {
+            cluster.wake();
+        }
     }
 
     pub(super) fn follow_verdicts(&mut self) {

@@ -156,9 +156,7 @@ impl ServiceManager {
 
     /// Shows in the status line that the process could not start, with the `error`.
     pub fn failed(&self, error: &dyn fmt::Display) {
-        if self.is_connected() {
-            self.status(&format!("cannot start: {error}"));
-        }
+        self.status(&format!("cannot start: {error}"));
     }
 
     /// Sends `WATCHDOG=1`. Call this only if all event loops are running.
@@ -178,18 +176,12 @@ impl ServiceManager {
     /// Keeps extending the service manager's timeout until the returned guard is dropped. Each
     /// [`TimeoutExtension::step`] is extended for at most `limit`.
     pub fn extend_timeout(&self, limit: Duration) -> TimeoutExtension {
-        let thread = match self.is_connected() {
-            true => spawn_extension(self.clone(), limit),
-            false => None,
-        };
+        let connection = self.connection.as_ref();
+        let thread = connection.and_then(|_| spawn_extension(self.clone(), limit));
         TimeoutExtension {
             service_manager: self.clone(),
             thread,
         }
-    }
-
-    fn is_connected(&self) -> bool {
-        self.connection.is_some()
     }
 
     fn send(&self, text: Option<&str>, add: impl FnOnce(Message) -> Message) {

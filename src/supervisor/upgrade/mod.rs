@@ -41,6 +41,7 @@ use crate::proxy::{HandedListeners, HandedProxy, HandedSessions};
 use crate::stats::HandedStatistics;
 use crate::stick_table::save::KeyShape;
 use crate::util::event_log::HandedEvents;
+use crate::util::joined;
 
 pub use new::{OldProcess, TakeOverError};
 pub(super) use old::Committed;
@@ -187,17 +188,8 @@ fn fixed_settings(
     if node.is_some() {
         // Forbid changes to Raft's sockets. The new process opens them after it has taken over,
         // when a failure to bind would end all connections.
-        let raft = &config.raft_sockets;
-        let sockets = [
-            raft.healthchecks_logs,
-            raft.stick_table_logs,
-            raft.healthchecks_proposals,
-            raft.stick_table_proposals,
-        ];
-        settings.push((
-            "raft_*_bind_socket",
-            sockets.map(|it| it.to_string()).join(", "),
-        ));
+        let sockets = config.raft_sockets.with_keys().map(|(_, socket)| socket);
+        settings.push(("raft_*_bind_socket", joined(sockets)));
     }
     settings.push((
         "this node in [[peers]]",

@@ -19,6 +19,7 @@ use super::{
     MOVABLE_ADDRESSES, Process, VERSION, fixed_settings, listed,
 };
 use crate::cluster;
+use crate::cluster::side_link::out_of_order;
 use crate::config::{Environment, ProcessSettings};
 use crate::control::pid_file::PidFile;
 use crate::health::HandedChecks;
@@ -132,7 +133,7 @@ impl OldProcess {
             attached,
         ) = channel.receive()?
         else {
-            return Err(out_of_order());
+            return Err(out_of_order().into());
         };
         Clock::continue_after(about.clock_left_out_ms);
         let process = OtherProcess::find(about.pid)?;
@@ -264,7 +265,7 @@ impl OldProcess {
                     copy.read(attached.bytes(block)?).map_err(invalid)?
                 }
                 (FromOld::Copied, _) => break,
-                _ => return Err(out_of_order()),
+                _ => return Err(out_of_order().into()),
             }
         }
         if let Some(table) = table {
@@ -312,7 +313,7 @@ impl OldProcess {
             attached,
         ) = self.channel.receive()?
         else {
-            return Err(out_of_order());
+            return Err(out_of_order().into());
         };
         if let Some(table) = table {
             let mut changes = TableCopy::default();
@@ -326,7 +327,7 @@ impl OldProcess {
             match self.channel.receive()? {
                 (FromOld::Sessions(some), attached) => adoption.add(some, attached)?,
                 (FromOld::Complete, _) => break,
-                _ => return Err(out_of_order()),
+                _ => return Err(out_of_order().into()),
             }
         }
         adoption.finish()?;
@@ -347,7 +348,7 @@ impl OldProcess {
         let accepted = self.channel.send(&FromNew::Accepted);
         match accepted.and_then(|()| self.channel.receive()) {
             Ok((FromOld::Commit, _)) => Ok(()),
-            Ok(_) => Err(out_of_order()),
+            Ok(_) => Err(out_of_order().into()),
             // Take over without `Commit` if the old process has died. The copied sessions are still
             // current: had the old process resumed relaying, it would have killed this process
             // first.
@@ -418,8 +419,4 @@ fn check_writable(environment: &Environment, is_clustered: bool) -> Result<(), T
     written
         .and(fs::remove_file(&probe))
         .map_err(|error| TakeOverError::Unwritable(probe, error))
-}
-
-fn out_of_order() -> TakeOverError {
-    invalid("it has sent a message out of order").into()
 }

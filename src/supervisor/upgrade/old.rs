@@ -18,11 +18,12 @@ use super::{
     ANSWER_TIMEOUT, EXIT_TIMEOUT, FORMAT, Failure, FromNew, FromOld, LOADING_TIMEOUT, Process,
     VERSION, fixed_settings,
 };
+use crate::cluster::side_link::out_of_order;
 use crate::control::order::{Order, PendingOrder};
 use crate::control::{
     self, ControlSocket, EXIT_FAILED, EXIT_NEEDS_RESTART, EXIT_UPGRADE_FAILED, Reply, ResponseKind,
 };
-use crate::net::channel::{Channel, Outgoing, invalid, is_closed};
+use crate::net::channel::{Channel, Outgoing, is_closed};
 use crate::proxy;
 use crate::supervisor::systemd::{STEP_TIMEOUT, ServiceManager};
 use crate::supervisor::{Ending, Supervisor, host_names};
@@ -194,7 +195,7 @@ impl Supervisor {
             formats,
         } = receive(&channel)?
         else {
-            return Err(out_of_order());
+            return Err(out_of_order().into());
         };
         self.check_reads_state(&version)?;
         if !formats.contains(&FORMAT) {
@@ -229,7 +230,7 @@ impl Supervisor {
             channel.set_timeout(LOADING_TIMEOUT)?;
         }
         let FromNew::Ready = answer_to(self.send_copy(channel), channel)? else {
-            return Err(out_of_order());
+            return Err(out_of_order().into());
         };
         if let Some(cluster) = self.mode.cluster() {
             cluster.prepare_upgrade().map_err(Failure::because)?;
@@ -238,7 +239,7 @@ impl Supervisor {
         let paused_at_ms = boot_time().0;
         self.proxy.pause();
         let FromNew::Accepted = answer_to(self.send_sessions(channel), channel)? else {
-            return Err(out_of_order());
+            return Err(out_of_order().into());
         };
         channel.send(&FromOld::Commit)?;
         Ok((self.proxy.connections(), paused_at_ms))
@@ -383,7 +384,7 @@ fn await_start(channel: &Channel, released: &FromOld) -> Result<u64, Failure> {
         receive(channel)?,
     ) {
         (FromNew::Running { since_ms }, FromNew::Started) => Ok(since_ms),
-        _ => Err(out_of_order()),
+        _ => Err(out_of_order().into()),
     }
 }
 
@@ -454,8 +455,4 @@ fn receive(channel: &Channel) -> Result<FromNew, Failure> {
         (FromNew::Failed(failure), _) => Err(failure),
         (message, _) => Ok(message),
     }
-}
-
-fn out_of_order() -> Failure {
-    invalid("it has sent a message out of order").into()
 }
