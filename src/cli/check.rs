@@ -306,11 +306,7 @@ fn group_line(group: &GroupSettings, number: Option<GroupId>) -> String {
         .into_iter()
         .chain(group.name.clone());
     let mut line = Vec::from_iter(words).join(" ");
-    let status = match (group.disabled, group.drain) {
-        (true, _) => Status::Disabled,
-        (false, true) => Status::Draining,
-        (false, false) => Status::Up,
-    };
+    let status = Status::configured_by(group);
     let _ = write!(line, ": {status}, weight {}", group.weight);
     match group.backup.0 {
         0 => {}

@@ -25,7 +25,7 @@ const SHARDS: usize = 16;
 
 /// The addresses of one host name within one group: the order in which they are tried, and the
 /// address that each connected client uses.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct NameAddresses {
     /// The addresses, in the order in which they are tried.
     order: ArcSwap<Vec<IpAddr>>,
@@ -42,16 +42,6 @@ struct InUse {
     /// control connection of the client's session.
     address: SocketAddr,
     connections: u32,
-}
-
-impl Default for NameAddresses {
-    fn default() -> NameAddresses {
-        NameAddresses {
-            order: ArcSwap::default(),
-            clients: std::array::from_fn(|_| Mutex::default()),
-            hasher: RandomState::default(),
-        }
-    }
 }
 
 impl NameAddresses {

@@ -318,11 +318,7 @@ impl Group {
     }
 
     fn is_in_range(&self, port: Port) -> bool {
-        let protocol = if port.is_udp() {
-            Protocol::Udp
-        } else {
-            Protocol::Tcp
-        };
+        let protocol = port.protocol();
         !self
             .settings
             .service

@@ -75,11 +75,6 @@ impl Group {
         counters: Arc<GroupCounters>,
         health: Arc<SharedStatus>,
     ) -> Group {
-        let configured = match (config.disabled, config.drain) {
-            (true, _) => Status::Disabled,
-            (false, true) => Status::Draining,
-            (false, false) => Status::Up,
-        };
         health.set_targets(Arc::clone(&targets));
         Group {
             id: config.id,
@@ -99,7 +94,7 @@ impl Group {
             health,
             settings: Arc::clone(config),
             service: config.service.id,
-            configured,
+            configured: Status::configured_by(config),
             targets,
         }
     }

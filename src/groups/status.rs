@@ -10,7 +10,7 @@ use super::changes::note_change;
 use super::state::{StateCell, request_review};
 use super::udp::FailedChecks;
 use super::{TargetState, Targets};
-use crate::config::{Protocol, TargetAddr};
+use crate::config::{GroupSettings, Protocol, TargetAddr};
 use crate::util::clock::Millis;
 use crate::util::locks::Lock;
 
@@ -31,6 +31,14 @@ pub enum Status {
 }
 
 impl Status {
+    pub(crate) fn configured_by(group: &GroupSettings) -> Status {
+        match (group.disabled, group.drain) {
+            (true, _) => Status::Disabled,
+            (false, true) => Status::Draining,
+            (false, false) => Status::Up,
+        }
+    }
+
     /// Returns whether a group with this status still serves its known clients.
     pub fn is_usable(self) -> bool {
         self != Status::Disabled

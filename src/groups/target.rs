@@ -180,11 +180,7 @@ impl Target {
 
     /// Returns the server's port, or `None` for a Unix socket.
     pub fn port(&self) -> Option<u16> {
-        match self.configured {
-            TargetAddr::Socket(address) => Some(address.port()),
-            TargetAddr::Name { port, .. } => Some(port),
-            TargetAddr::Unix(_) => None,
-        }
+        self.configured.port()
     }
 
     /// Returns the target's resolved addresses, sorted within each IP family. The slice is empty

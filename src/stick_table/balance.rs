@@ -48,7 +48,17 @@ pub(super) struct Choice<'g, 'a> {
     pub now: Millis,
 }
 
-impl<'g> Choice<'g, '_> {
+impl<'g, 'a> Choice<'g, 'a> {
+    fn new(groups: &'g Groups, port: Port, key: KeyRef<'a>, now: Millis) -> Self {
+        Choice {
+            groups,
+            port,
+            key,
+            tried: &[],
+            now,
+        }
+    }
+
     pub fn candidates(&self) -> Vec<&'g Group> {
         candidates_for(self.groups, self.port, self.key, self.tried, self.now)
     }
@@ -90,13 +100,7 @@ impl Balancer {
         key: KeyRef<'_>,
         now: Millis,
     ) -> Option<&'g Group> {
-        let choice = Choice {
-            groups,
-            port,
-            key,
-            tried: &[],
-            now,
-        };
+        let choice = Choice::new(groups, port, key, now);
         choice
             .with_slot(slot_in)
             .or_else(|| self.choose(policy, groups, port, key, &[], now))
@@ -120,16 +124,8 @@ impl Balancer {
         let of_service =
             of_service.filter(|_| !self.ignores_service_balance.load(Ordering::Relaxed));
         let rule = self.rule_for_key(of_service.unwrap_or(policy), groups, key);
-        self.choose_by(
-            rule,
-            &Choice {
-                groups,
-                port,
-                key,
-                tried,
-                now,
-            },
-        )
+        let choice = Choice::new(groups, port, key, now);
+        self.choose_by(rule, &Choice { tried, ..choice })
     }
 
     /// Chooses the group that a cluster node without a leader would choose. Such nodes hash the
@@ -144,13 +140,7 @@ impl Balancer {
     ) -> Option<&'g Group> {
         self.choose_by(
             self.rule_for_key(Balance::Hash, groups, key),
-            &Choice {
-                groups,
-                port,
-                key,
-                tried: &[],
-                now,
-            },
+            &Choice::new(groups, port, key, now),
         )
     }
 
@@ -179,23 +169,15 @@ impl Balancer {
         request: &RouteRequest<'g>,
         tried: &[StickId],
     ) -> Option<&'g Group> {
-        let (
-            RouteRequest {
-                groups, port, now, ..
-            },
-            key,
-        ) = (*request, request.client.new_key());
+        let (groups, key) = (request.groups, request.client.new_key());
         let rule = match balance_in_file(groups, key)? {
             Balance::Hash => Rule::Hash,
             Balance::LeastConnections => Rule::Least(Measure::ConnectionsThenTurns),
             Balance::LeastSticks | Balance::RoundRobin => Rule::Least(Measure::Turns),
         };
         let choice = Choice {
-            groups,
-            port,
-            key,
             tried,
-            now,
+            ..Choice::new(groups, request.port, key, request.now)
         };
         choice
             .with_slot(request.slot_in)

@@ -25,6 +25,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::config::{GroupId, GroupSettings, Presence, ProcessSettings, ServiceId};
 use crate::groups::{GroupRegistry, Status, StickId};
+use crate::net::channel::invalid;
 use crate::util::kept_file::{Disk, KeptFile, RealDisk};
 use crate::util::state_file::{set_aside_now, with_suffix};
 
@@ -50,7 +51,7 @@ pub struct SavedGroups {
 }
 
 /// One group as recorded in the file `<stick table>.groups`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct SavedGroup {
     number: u32,
     /// The group's id in a standalone node's stick table, if that differs from `number`.
@@ -101,18 +102,11 @@ enum LastingOrder {
     Disable,
 }
 
-/// The content of the `.groups` file, borrowed for writing.
-#[derive(Serialize)]
-struct FileRef<'a> {
-    version: u32,
-    groups: &'a [SavedGroup],
-}
-
 /// The content of the `.groups` file, as parsed when reading.
-#[derive(Deserialize)]
-struct FileContent {
+#[derive(Serialize, Deserialize)]
+struct FileContent<Groups> {
     version: u32,
-    groups: Vec<SavedGroup>,
+    groups: Groups,
 }
 
 /// The error when the file `<stick table>.groups` exists but cannot be read.
@@ -444,7 +438,7 @@ impl SavedGroups {
     }
 
     fn write(&self) {
-        let file = FileRef {
+        let file = FileContent {
             version: VERSION,
             groups: &self.groups,
         };
@@ -614,9 +608,7 @@ fn read_file(file: &KeptFile) -> io::Result<Vec<SavedGroup>> {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
         Err(error) => return Err(error),
     };
-    let invalid = |why: String| io::Error::new(ErrorKind::InvalidData, why);
-    let file: FileContent =
-        serde_json::from_slice(&bytes).map_err(|error| invalid(error.to_string()))?;
+    let file: FileContent<_> = serde_json::from_slice(&bytes).map_err(invalid)?;
     if file.version != VERSION {
         let version = file.version;
         return Err(invalid(format!("version {version}, expected {VERSION}")));
@@ -627,18 +619,12 @@ fn read_file(file: &KeptFile) -> io::Result<Vec<SavedGroup>> {
 fn groups_of(config: &ProcessSettings) -> Vec<SavedGroup> {
     let saved = |group: &Arc<GroupSettings>| SavedGroup {
         number: group.id.0,
-        stick_id: None,
-        cluster_id: None,
         name: group.name.clone(),
         service: group.service.name.clone(),
         discovered: group.discovered_ip(),
         presence: Some(group.presence()).filter(|&it| it != Presence::Listed),
         targets: targets(group),
-        addresses: BTreeMap::new(),
-        order: None,
-        is_hold: false,
-        is_unsent: false,
-        is_gone: false,
+        ..SavedGroup::default()
     };
     config.groups.iter().map(saved).collect()
 }

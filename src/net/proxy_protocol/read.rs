@@ -1,6 +1,6 @@
 //! Parses the PROXY protocol header at the start of a stream.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 
 use super::{
     Addresses, CRC32C_TLV_BYTES, FIXED_BYTES, Header, INET_BYTES, INET6_BYTES, MAX_HEADER_BYTES,
@@ -170,34 +170,23 @@ fn read_block(fixed: &[u8], family: u8, block: &[u8]) -> Result<Header, Malforme
     if family & 0xF != STREAM {
         return Ok(Header::empty());
     }
-    let addresses = inet(found).or_else(|| inet6(found));
+    let addresses = inet::<4>(found).or_else(|| inet::<16>(found));
     Ok(match addresses {
         None => Header::empty(),
         Some(_) => Header { addresses, tlvs },
     })
 }
 
-fn inet(block: &[u8]) -> Option<Addresses> {
-    let block: &[u8; INET_BYTES] = block.try_into().ok()?;
-    let [s0, s1, s2, s3, d0, d1, d2, d3, sp0, sp1, dp0, dp1] = *block;
-    let source = (
-        Ipv4Addr::new(s0, s1, s2, s3),
-        u16::from_be_bytes([sp0, sp1]),
-    );
-    let destination = (
-        Ipv4Addr::new(d0, d1, d2, d3),
-        u16::from_be_bytes([dp0, dp1]),
-    );
-    Some(Addresses::new(source.into(), destination.into()))
-}
-
-fn inet6(block: &[u8]) -> Option<Addresses> {
-    let block: &[u8; INET6_BYTES] = block.try_into().ok()?;
-    let (source, rest) = block.split_first_chunk::<16>()?;
-    let (destination, ports) = rest.split_first_chunk::<16>()?;
+/// Reads two addresses of `N` bytes and two ports. Returns `None` if `block` has another length.
+fn inet<const N: usize>(block: &[u8]) -> Option<Addresses>
+where
+    IpAddr: From<[u8; N]>,
+{
+    let (&source, rest) = block.split_first_chunk::<N>()?;
+    let (&destination, ports) = rest.split_first_chunk::<N>()?;
     let [sp0, sp1, dp0, dp1] = ports.try_into().ok()?;
-    let source = (Ipv6Addr::from(*source), u16::from_be_bytes([sp0, sp1]));
-    let destination = (Ipv6Addr::from(*destination), u16::from_be_bytes([dp0, dp1]));
+    let source = (source, u16::from_be_bytes([sp0, sp1]));
+    let destination = (destination, u16::from_be_bytes([dp0, dp1]));
     Some(Addresses::new(source.into(), destination.into()))
 }
 

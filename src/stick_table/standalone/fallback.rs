@@ -38,8 +38,7 @@ impl Table {
         visits: Visits,
         now: Millis,
     ) {
-        let ip_hash = self.hasher.ip(key.ip);
-        let mut shard = self.lock(shard_of(ip_hash));
+        let (mut shard, ip_hash) = self.lock_address(key.ip);
         if shard.store.find(ip_hash, key).is_none() {
             let now = shard.advance(now);
             shard.restore(ip_hash, key, group, visits, now);
@@ -49,8 +48,7 @@ impl Table {
 
     /// Marks the client's stick as a copy of another node's stick, unless a connection is open.
     pub(in crate::stick_table) fn mark_as_copy(&self, key: KeyRef<'_>) {
-        let ip_hash = self.hasher.ip(key.ip);
-        let mut shard = self.lock(shard_of(ip_hash));
+        let (mut shard, ip_hash) = self.lock_address(key.ip);
         if let Some(slot) = shard.store.find(ip_hash, key) {
             let entry = &mut shard.store[slot];
             entry.flags.set(Flags::COPY, entry.open == 0);
@@ -98,8 +96,7 @@ impl Table {
     /// Returns the key of the client's stick, even if the stick has expired.
     pub(in crate::stick_table) fn key_of(&self, client: Client<'_>) -> Option<Key> {
         let key = client.new_key();
-        let ip_hash = self.hasher.ip(key.ip);
-        let shard = self.lock(shard_of(ip_hash));
+        let (shard, ip_hash) = self.lock_address(key.ip);
         let latest = match client {
             Client::Key(_) => None,
             Client::LatestOf(ip) => shard.of_address(ip_hash, ip).next(),
@@ -119,8 +116,7 @@ impl Table {
     }
 
     pub(in crate::stick_table) fn use_of(&self, key: KeyRef<'_>, now: Millis) -> Option<Use> {
-        let ip_hash = self.hasher.ip(key.ip);
-        let shard = self.lock(shard_of(ip_hash));
+        let (shard, ip_hash) = self.lock_address(key.ip);
         Some(use_at(&shard, shard.store.find(ip_hash, key)?, now))
     }
 

@@ -171,8 +171,7 @@ impl Table {
         // Insert the oldest sticks first, because the idle lists are sorted by activity.
         records.sort_unstable_by_key(|record| record.activity);
         let locate = |key: &Key| {
-            let ip_hash = self.hasher.ip(key.ip);
-            let shard = self.shards[shard_of(ip_hash)].lock();
+            let (shard, ip_hash) = self.lock_address(key.ip);
             let slot = shard.store.find(ip_hash, key.as_ref());
             (ip_hash, shard, slot)
         };

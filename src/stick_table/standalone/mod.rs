@@ -240,6 +240,12 @@ impl Table {
         Some(self.shards.get(entry.shard as usize)?.lock())
     }
 
+    /// Locks the shard that has the sticks of `ip`, and returns it with the hash of `ip`.
+    fn lock_address(&self, ip: ClientIp) -> (LockedShard<'_>, u64) {
+        let ip_hash = self.hasher.ip(ip);
+        (self.shards[shard_of(ip_hash)].lock(), ip_hash)
+    }
+
     /// Returns the storage slot of the stick that applies to the request's client. The stick may
     /// have expired.
     fn find(

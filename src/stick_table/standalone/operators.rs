@@ -18,8 +18,7 @@ impl Table {
     /// connections. Those connections stay with their server. Connections that are still
     /// connecting, and later ones, are routed anew.
     pub(crate) fn remove_stick(&self, key: KeyRef<'_>, now: Millis) -> Option<EntryView> {
-        let ip_hash = self.hasher.ip(key.ip);
-        let mut shard = self.shards[shard_of(ip_hash)].lock();
+        let (mut shard, ip_hash) = self.lock_address(key.ip);
         let now = shard.advance(now);
         let slot = shard.store.find(ip_hash, key)?;
         let expirations = shard.expirations.clone();
@@ -49,8 +48,7 @@ impl Table {
         is_disabled: bool,
         now: Millis,
     ) {
-        let ip_hash = self.hasher.ip(key.ip);
-        let mut shard = self.shards[shard_of(ip_hash)].lock();
+        let (mut shard, ip_hash) = self.lock_address(key.ip);
         let now = shard.advance(now);
         let has_to_leave = |&slot: &u32| {
             let entry = &shard.store[slot];
@@ -84,8 +82,7 @@ impl Table {
     /// routing.
     pub(crate) fn import(&self, stick: &ImportedStick, now: Millis) -> Result<(), NotImported> {
         let (key, group, visits) = (stick.key.as_ref(), stick.group, Visits::Regular);
-        let ip_hash = self.hasher.ip(key.ip);
-        let mut shard = self.shards[shard_of(ip_hash)].lock();
+        let (mut shard, ip_hash) = self.lock_address(key.ip);
         let expiration = shard.expirations.of(key.ip.service());
         let activity =
             shard.advance(now) - expiration.saturating_sub(Duration::from_millis(stick.left_ms));

@@ -5,7 +5,6 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use crate::groups::StickId;
-use crate::stick_table::store::shard_of;
 use crate::stick_table::{Key, Visits};
 use crate::util::clock::Millis;
 
@@ -50,8 +49,7 @@ impl Table {
         let mut restored = 0;
         for entry in entries {
             let (key, visits) = (entry.key.as_ref(), entry.visits);
-            let ip_hash = self.hasher.ip(key.ip);
-            let mut shard = self.shards[shard_of(ip_hash)].lock();
+            let (mut shard, ip_hash) = self.lock_address(key.ip);
             let is_known = shard.store.find(ip_hash, key).is_some();
             if is_known || !self.reserve(visits, settings.max_entries) {
                 continue;

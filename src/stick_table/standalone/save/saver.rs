@@ -30,7 +30,7 @@ pub struct TableSaver {
 }
 
 /// The state that the save thread shares with its `TableSaver`.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Shared {
     /// What the save thread should do: [`RUN`], [`STOP`], [`ABANDON`] or [`HAND_OVER`].
     pub phase: AtomicU8,
@@ -145,12 +145,7 @@ impl TableSaver {
         let shared = Arc::new(Shared {
             phase: AtomicU8::new(RUN),
             save_interval_ms: AtomicU64::new(in_ms(save_interval)),
-            saves: AtomicU64::new(0),
-            save_failures: AtomicU64::new(0),
-            records: AtomicU64::new(0),
-            journal_failures: AtomicU64::new(0),
-            last_error: Mutex::default(),
-            requests: Mutex::default(),
+            ..Shared::default()
         });
         let no_thread = |name| move |source| StartError::Thread { name, source };
         let writer =
