@@ -322,9 +322,8 @@ pub(super) struct FormMarker {
 }
 
 impl FormMarker {
-    /// The marker's file name. The file is written as `NEW_NAME`, and then renamed.
+    /// The marker's file name. The file is written as `order.new`, and then renamed.
     const NAME: &str = "order";
-    const NEW_NAME: &str = "order.new";
 
     /// The size of the marker file: cluster id (16 bytes), log index (8) and checksum (4).
     const BYTES: usize = 28;
@@ -335,15 +334,9 @@ impl FormMarker {
         bytes.put_u64_le(self.index.0);
         let checksum = crc32fast::hash(&bytes);
         bytes.put_u32_le(checksum);
-        let (path, new) = (folder.join(Self::NAME), folder.join(Self::NEW_NAME));
-        let write = || {
-            let file = files.create(&new)?;
-            file.write_at(0, &bytes)?;
-            file.sync()?;
-            files.rename(&new, &path)?;
-            files.sync_folder(folder)
-        };
-        write().map_err(|error: io::Error| format!("cannot write {}: {error}", path.display()))
+        let path = folder.join(Self::NAME);
+        store::files::replace(files, folder, Self::NAME, &bytes)
+            .map_err(|error| format!("cannot write {}: {error}", path.display()))
     }
 
     /// Reads the marker file from `folder`. Returns `None` if the file does not exist or has a

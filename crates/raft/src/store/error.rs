@@ -170,6 +170,11 @@ pub enum Damage {
 }
 
 impl StoreError {
+    pub(super) fn damaged(path: &Path, offset: u64, what: Damage) -> StoreError {
+        let path = path.to_owned();
+        StoreError::Damaged { path, offset, what }
+    }
+
     /// Returns a function that converts an I/O error to a `StoreError`, adding the failed `action`
     /// and its `path`.
     pub(super) fn io(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> StoreError {

@@ -181,3 +181,18 @@ impl OpenFile for File {
         self.sync_data()
     }
 }
+
+/// Writes `bytes` to the file `name`, so that a crash leaves either the old or the new content.
+pub(crate) fn replace<F: Files>(
+    files: &F,
+    folder: &Path,
+    name: &str,
+    bytes: &[u8],
+) -> io::Result<()> {
+    let new = folder.join(format!("{name}.new"));
+    let file = files.create(&new)?;
+    file.write_at(0, bytes)?;
+    file.sync()?;
+    files.rename(&new, &folder.join(name))?;
+    files.sync_folder(folder)
+}

@@ -22,7 +22,6 @@ const VERSION: u16 = 1;
 const MAX_BYTES: u64 = 128;
 
 const NAME: &str = "identity";
-const NEW_NAME: &str = "identity.new";
 
 /// Reads and updates a store's [`Identity`] on disk.
 pub struct IdentityFile<F: Files> {
@@ -118,15 +117,8 @@ impl<F: Files> IdentityFile<F> {
     /// complete new file exists.
     pub(super) fn replace(&mut self, identity: Identity) -> Result<Identity, StoreError> {
         let StoreFolder { files, path, .. } = &self.folder;
-        let (folder, path, new) = (path, self::path(path), path.join(NEW_NAME));
-        let write = || {
-            let file = files.create(&new)?;
-            file.write_at(0, &encode(&identity))?;
-            file.sync()?;
-            files.rename(&new, &path)?;
-            files.sync_folder(folder)
-        };
-        write().map_err(StoreError::io("write", &path))?;
+        let written = super::files::replace(files, path, NAME, &encode(&identity));
+        written.map_err(StoreError::io("write", &self::path(path)))?;
         self.identity = identity;
         Ok(identity)
     }
@@ -154,11 +146,7 @@ fn encode(identity: &Identity) -> Vec<u8> {
 }
 
 fn decode(bytes: &[u8], path: &Path, expected: NodeId) -> Result<Identity, StoreError> {
-    let damaged = || StoreError::Damaged {
-        path: path.to_owned(),
-        offset: 0,
-        what: Damage::Header,
-    };
+    let damaged = || StoreError::damaged(path, 0, Damage::Header);
     let (fields, checksum) = bytes.split_last_chunk::<4>().ok_or_else(damaged)?;
     let is_intact = crc32fast::hash(fields).to_le_bytes() == *checksum;
     let mut fields = Bytes::copy_from_slice(fields);

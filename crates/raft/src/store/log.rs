@@ -242,11 +242,6 @@ impl<F: Files> Log<F> {
         (self.current.sequence, self.current.end)
     }
 
-    /// Returns the last hard state (term, vote and commit index) that was appended.
-    pub(super) fn hard_state(&self) -> HardState {
-        self.end.hard_state
-    }
-
     fn check_open(&self) -> Result<(), StoreError> {
         match &self.error {
             None => Ok(()),

@@ -198,7 +198,7 @@ fn open_log<F: Files>(
     let write = Write {
         id: WriteId(0),
         reset: reset.map(Arc::new),
-        hard_state: (log.hard_state() != hard_state).then_some(hard_state),
+        hard_state: (log.end.hard_state != hard_state).then_some(hard_state),
         entries: Vec::new(),
     };
     if write.reset.is_some() || write.hard_state.is_some() {

@@ -123,11 +123,11 @@ impl<H: OpenFile> SegmentFile<H> {
         let file = folder.files.open(&path).map_err(io())?;
         let length = file.length().map_err(io())?;
         if length > MAX_SEGMENT_BYTES {
-            return Err(StoreError::Damaged {
-                path,
-                offset: MAX_SEGMENT_BYTES,
-                what: Damage::TooLarge,
-            });
+            return Err(StoreError::damaged(
+                &path,
+                MAX_SEGMENT_BYTES,
+                Damage::TooLarge,
+            ));
         }
         let mut bytes = vec![0; length as usize];
         file.read_at(0, &mut bytes).map_err(io())?;
@@ -177,11 +177,7 @@ impl<H: OpenFile> SegmentFile<H> {
     }
 
     fn damaged(&self, offset: u64, what: Damage) -> StoreError {
-        StoreError::Damaged {
-            path: self.path.clone(),
-            offset,
-            what,
-        }
+        StoreError::damaged(&self.path, offset, what)
     }
 }
 

@@ -99,11 +99,7 @@ impl Replay {
             synced: None,
         };
         loop {
-            let damaged = |what| StoreError::Damaged {
-                path: path.to_owned(),
-                offset: end.offset as u64,
-                what,
-            };
+            let damaged = |what| StoreError::damaged(path, end.offset as u64, what);
             let read = record::read(bytes, end.offset, end.checksum, self.store)
                 .map_err(|malformed| damaged(malformed.into()))?;
             let Some(read) = read else {
@@ -219,11 +215,7 @@ impl ReplayedLog {
             });
         }
         if self.before.index > last.index {
-            return Err(StoreError::Damaged {
-                path: self.first_segment,
-                offset: 0,
-                what: Damage::Gap,
-            });
+            return Err(StoreError::damaged(&self.first_segment, 0, Damage::Gap));
         }
         let continues = match (last.index.0 - self.before.index.0) as usize {
             0 => self.before.term.unwrap_or(last.term) == last.term,

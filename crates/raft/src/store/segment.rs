@@ -87,11 +87,7 @@ impl SegmentHeader {
         sequence: u64,
         owner: Owner,
     ) -> Result<(SegmentHeader, u32), StoreError> {
-        let damaged = || StoreError::Damaged {
-            path: path.to_owned(),
-            offset: 0,
-            what: Damage::Header,
-        };
+        let damaged = || StoreError::damaged(path, 0, Damage::Header);
         let bytes = bytes.get(..HEADER_BYTES).ok_or_else(damaged)?;
         let mut fields = Bytes::copy_from_slice(&bytes[..HEADER_BYTES - 4]);
         let checksum = crc32fast::hash(&fields);
@@ -135,10 +131,8 @@ pub(super) fn new_path<F: Files>(folder: &StoreFolder<F>, sequence: u64) -> Path
     folder.path.join(name(sequence) + NEW)
 }
 
-/// Returns the sequence number in a segment's file name, or `None` if `name` is not the name of a
-/// segment.
-fn parse_name(name: &str) -> Option<u64> {
-    let digits = name.strip_suffix(SUFFIX)?;
+/// Parses a number in a file's name, which has 16 hexadecimal digits.
+pub(super) fn parse_number(digits: &str) -> Option<u64> {
     match digits.len() {
         16 => u64::from_str_radix(digits, 16).ok(),
         _ => None,
@@ -148,5 +142,6 @@ fn parse_name(name: &str) -> Option<u64> {
 /// Returns the sequence numbers of all segment files, in ascending order.
 pub(super) fn list<F: Files>(folder: &StoreFolder<F>) -> Result<Vec<u64>, StoreError> {
     let names = folder.list()?;
-    Ok(names.iter().filter_map(|name| parse_name(name)).collect())
+    let numbers = names.iter().filter_map(|name| name.strip_suffix(SUFFIX));
+    Ok(numbers.filter_map(parse_number).collect())
 }

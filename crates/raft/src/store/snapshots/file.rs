@@ -14,6 +14,7 @@ use crate::store::error::{Damage, StoreError};
 use crate::store::files::{Files, OpenFile};
 use crate::store::folder::StoreFolder;
 use crate::store::header::{self, OWNER_BYTES, Owner, TYPE_BYTES};
+use crate::store::segment::parse_number;
 
 const MAGIC: &[u8; 8] = b"tcpffSNP";
 const VERSION: u16 = 1;
@@ -63,13 +64,9 @@ pub(super) fn parse_name(name: &str) -> Option<(Position, FileState)> {
         .into_iter()
         .find(|state| name.ends_with(state.suffix()))?;
     let (index, term) = name.strip_suffix(state.suffix())?.split_once('-')?;
-    let number = |digits: &str| match digits.len() {
-        16 => u64::from_str_radix(digits, 16).ok(),
-        _ => None,
-    };
     let position = Position {
-        term: Term(number(term)?),
-        index: Index(number(index)?),
+        term: Term(parse_number(term)?),
+        index: Index(parse_number(index)?),
     };
     Some((position, state))
 }
@@ -113,11 +110,7 @@ impl<H: OpenFile> SnapshotFile<H> {
             other => other.map_err(StoreError::io("open", &path))?,
         };
         let opened = SnapshotFile::read_header(file, &path, folder.owner)?;
-        let damaged = |what| StoreError::Damaged {
-            path: path.clone(),
-            offset: 0,
-            what,
-        };
+        let damaged = |what| StoreError::damaged(&path, 0, what);
         if opened.meta.last != position {
             return Err(damaged(Damage::Header));
         }
@@ -138,21 +131,13 @@ impl<H: OpenFile> SnapshotFile<H> {
         let found = checksum(&opened.file, opened.start, opened.meta.size_bytes)
             .map_err(StoreError::io("read", &path))?;
         if found != opened.meta.checksum {
-            return Err(StoreError::Damaged {
-                path,
-                offset: opened.start,
-                what: Damage::Checksum,
-            });
+            return Err(StoreError::damaged(&path, opened.start, Damage::Checksum));
         }
         Ok(opened)
     }
 
     pub(super) fn read_header(file: H, path: &Path, owner: Owner) -> Result<Self, StoreError> {
-        let damaged = || StoreError::Damaged {
-            path: path.to_owned(),
-            offset: 0,
-            what: Damage::Header,
-        };
+        let damaged = || StoreError::damaged(path, 0, Damage::Header);
         let io = || StoreError::io("read", path);
         let length = file.length().map_err(io())?;
         let limit = (FIXED_BYTES + MAX_META_BYTES + 4) as u64;
