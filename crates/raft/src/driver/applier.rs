@@ -18,7 +18,6 @@ use crate::durable::Recovered;
 use crate::entry::{Command, Entry, Payload};
 use crate::ids::{Index, LogTime, Position, Term};
 use crate::machine::{Applied, Event, SnapshotSource, StateMachine};
-use crate::membership::Membership;
 use crate::message::SnapshotMeta;
 use crate::sessions::{Admission, MAX_ENCODED_BYTES, Refusal, Sessions};
 use crate::store::StoreError;
@@ -57,20 +56,15 @@ pub(super) struct CommandResult {
 
 /// The state that the applier has captured at one log position, to be written as a snapshot.
 pub(super) struct CapturedState {
-    pub(super) last: Position,
-    pub(super) time: LogTime,
-    pub(super) membership: Arc<Membership>,
-    pub(super) membership_index: Index,
+    pub(super) meta: SnapshotMeta,
     pub(super) content: SnapshotContent,
 }
 
 pub(super) struct Applier {
     machine: Box<dyn StateMachine>,
     sessions: Sessions,
-    last: Position,
-    time: LogTime,
-    membership: Arc<Membership>,
-    membership_index: Index,
+    /// Describes the state after the last applied entry. Its size and checksum are not used.
+    meta: SnapshotMeta,
 }
 
 impl Applier {
@@ -80,10 +74,14 @@ impl Applier {
         Applier {
             machine,
             sessions: Sessions::default(),
-            last: Position::default(),
-            time: LogTime(0),
-            membership: Arc::default(),
-            membership_index: Index(0),
+            meta: SnapshotMeta {
+                last: Position::default(),
+                time: LogTime(0),
+                membership: Arc::default(),
+                membership_index: Index(0),
+                size_bytes: 0,
+                checksum: 0,
+            },
         }
     }
 
@@ -101,7 +99,7 @@ impl Applier {
                     needs_results,
                 } => WorkerReport::Applied {
                     results: self.apply(&entries, needs_results),
-                    upto: self.last.index,
+                    upto: self.meta.last.index,
                     needs_time: self.machine.needs_time() || self.sessions.needs_time(),
                 },
                 ApplierJob::Restore { meta, state } => match self.restore_opened(&meta, &state) {
@@ -134,7 +132,7 @@ impl Applier {
 
     /// Returns the position of the last applied entry.
     pub(super) fn last(&self) -> Position {
-        self.last
+        self.meta.last
     }
 
     /// Applies the committed entries in `log` that this applier has not applied yet. Returns
@@ -145,12 +143,12 @@ impl Applier {
         let commit = log.hard_state.commit.max(snapshot.index);
         let committed = &log.entries[..log.entries.partition_point(|it| it.index <= commit)];
         let (old, new) =
-            committed.split_at(committed.partition_point(|it| it.index <= self.last.index));
-        if self.last != snapshot && old.last().map(Entry::position) != Some(self.last) {
+            committed.split_at(committed.partition_point(|it| it.index <= self.meta.last.index));
+        if self.meta.last != snapshot && old.last().map(Entry::position) != Some(self.meta.last) {
             return false;
         }
         self.apply(new, false);
-        self.last.index >= snapshot.index
+        self.meta.last.index >= snapshot.index
     }
 
     /// Applies entries to the state machine. Returns the results of their commands in log order, or
@@ -158,15 +156,15 @@ impl Applier {
     fn apply(&mut self, entries: &[Entry], needs_results: bool) -> Vec<CommandResult> {
         let mut batch = Batch::new(entries.len());
         for entry in entries {
-            debug_assert_eq!(entry.index, self.last.index.next());
+            debug_assert_eq!(entry.index, self.meta.last.index.next());
             let event = self.event(entry, &mut batch);
             batch.applied.push(Applied {
                 index: entry.index,
                 time: entry.time,
                 event,
             });
-            self.last = entry.position();
-            self.time = entry.time;
+            self.meta.last = entry.position();
+            self.meta.time = entry.time;
         }
         self.finish(&mut batch);
         if !needs_results {
@@ -186,8 +184,8 @@ impl Applier {
             }
             Payload::Membership(membership) => {
                 self.sessions.advance(entry.time);
-                self.membership = Arc::clone(membership);
-                self.membership_index = entry.index;
+                self.meta.membership = Arc::clone(membership);
+                self.meta.membership_index = entry.index;
                 Event::Membership(membership)
             }
             Payload::Command(command) => self.command(entry, command, batch),
@@ -246,10 +244,7 @@ impl Applier {
 
     fn capture_state(&mut self) -> CapturedState {
         CapturedState {
-            last: self.last,
-            time: self.time,
-            membership: Arc::clone(&self.membership),
-            membership_index: self.membership_index,
+            meta: self.meta.clone(),
             content: SnapshotContent::new(self.sessions.clone(), self.machine.snapshot()),
         }
     }
@@ -272,10 +267,7 @@ impl Applier {
         // Read and discard any bytes that the state machine has left unread, so that a read error
         // anywhere in the snapshot fails the restore.
         io::copy(state, &mut io::sink())?;
-        self.last = meta.last;
-        self.time = meta.time;
-        self.membership = Arc::clone(&meta.membership);
-        self.membership_index = meta.membership_index;
+        self.meta = meta.clone();
         Ok(())
     }
 }

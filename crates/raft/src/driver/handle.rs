@@ -241,7 +241,7 @@ impl Handle {
     /// that lacks the entry at `index`. Must not be called on the node's own thread, because it
     /// waits for that thread.
     pub fn fence(&self, index: Index) -> bool {
-        self.request::<_, ChangeError>(|reply| Request::Fence(index, reply))
+        self.send_and_wait(|reply| Request::Fence(index, reply))
             .unwrap_or(false)
     }
 

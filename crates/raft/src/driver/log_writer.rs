@@ -3,7 +3,7 @@
 //! It appends all queued writes, and then syncs once. The slower the disk is, the more writes share
 //! each sync.
 
-use std::sync::mpsc::{Receiver, TryRecvError};
+use std::sync::mpsc::Receiver;
 
 use super::queue::QueueSender;
 use super::workers::WorkerReport;
@@ -34,29 +34,20 @@ pub(super) fn run<F: Files>(
     jobs: &Receiver<LogJob>,
     reports: &QueueSender<WorkerReport>,
 ) {
-    let mut next = jobs.recv().ok();
-    while let Some(first) = next.take() {
+    for first in jobs {
         let mut batch = Batch::default();
         batch.add(first);
-        let is_open = loop {
-            if batch.bytes >= MAX_BATCH_BYTES {
-                break true;
-            }
-            match jobs.try_recv() {
-                Ok(job) => batch.add(job),
-                Err(TryRecvError::Empty) => break true,
-                Err(TryRecvError::Disconnected) => break false,
-            }
-        };
+        while batch.bytes < MAX_BATCH_BYTES
+            && let Ok(job) = jobs.try_recv()
+        {
+            batch.add(job);
+        }
         if let Err(error) = batch.carry_out(group, &mut log, reports) {
             // Report the failure and discard all later jobs. A failed sync must not be retried,
             // because the kernel may have dropped the data.
             let _ = reports.send(WorkerReport::WriteFailed(error));
             jobs.iter().for_each(drop);
             return;
-        }
-        if is_open {
-            next = jobs.recv().ok();
         }
     }
 }

@@ -2,7 +2,6 @@
 //! as leader.
 
 use super::applier::CommandResult;
-use super::handle::Proposal;
 use super::node::Node;
 use crate::entry::Command;
 use crate::ids::NodeId;
@@ -41,18 +40,9 @@ impl<F: Files> Node<F> {
     /// Moves the commands that [`super::Handle::propose`] has queued to `self.client`, which sends
     /// them to the leader and resends them if needed.
     pub(super) fn accept_proposals(&mut self) {
-        for _ in 0..MAX_PER_TURN {
-            let Ok(proposal) = self.proposals.try_recv() else {
-                return;
-            };
-            let Proposal {
-                body,
-                version,
-                deadline,
-                done,
-            } = proposal;
-            self.client
-                .propose(body, version, deadline, done.into_done());
+        for it in self.proposals.try_iter().take(MAX_PER_TURN) {
+            let done = it.done.into_done();
+            self.client.propose(it.body, it.version, it.deadline, done);
         }
     }
 

@@ -285,15 +285,7 @@ impl<F: Files> SnapshotThread<'_, F> {
 
     fn begin(&mut self, state: CapturedState) -> Result<(), Closed> {
         debug_assert!(self.writing.is_none(), "one at a time");
-        let meta = SnapshotMeta {
-            last: state.last,
-            time: state.time,
-            membership: state.membership,
-            membership_index: state.membership_index,
-            size_bytes: 0,
-            checksum: 0,
-        };
-        match OwnSnapshot::begin(&self.snapshots, meta, state.content) {
+        match OwnSnapshot::begin(&self.snapshots, state.meta, state.content) {
             Ok(snapshot) => {
                 self.writing = Some(snapshot);
                 Ok(())

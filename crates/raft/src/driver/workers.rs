@@ -125,18 +125,11 @@ impl Workers {
     /// Closes the queues and waits for the worker threads to end. On return, all queued log writes
     /// are on disk, and the store can be opened again.
     pub(super) fn stop(self) {
-        let Workers {
-            log_writer,
-            applier,
-            snapshots,
-            reports,
-            threads,
-        } = self;
-        drop((log_writer, applier, snapshots));
+        drop((self.log_writer, self.applier, self.snapshots));
         // Drop the receiver of reports, so that no worker can block on a full queue while it is
         // being joined.
-        drop(reports);
-        for thread in threads {
+        drop(self.reports);
+        for thread in self.threads {
             // Ignore the result of `join`: a panic in a worker would already have ended the
             // process.
             let _ = thread.join();

@@ -5,6 +5,7 @@ use crate::driver::queue::{LoopWaker, queue};
 use crate::entry::ClientId;
 use crate::ids::NodeId;
 use crate::machine::SnapshotSource;
+use crate::membership::Membership;
 
 /// A test state machine that concatenates the bodies of all commands. Each command's result is the
 /// total length so far.
@@ -118,14 +119,11 @@ fn a_snapshot_has_state_sessions_and_membership() {
             break;
         }
     }
-    assert_eq!(captured.membership_index, Index(1));
+    assert_eq!(captured.meta.membership_index, Index(1));
     let meta = SnapshotMeta {
-        last: captured.last,
-        time: captured.time,
         membership: members,
-        membership_index: captured.membership_index,
         size_bytes: bytes.len() as u64,
-        checksum: 0,
+        ..captured.meta
     };
     let (mut restored, bodies) = self::applier();
     restored.restore(&meta, &mut bytes.as_slice()).unwrap();
