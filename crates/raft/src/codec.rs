@@ -144,9 +144,13 @@ pub(crate) fn get_option<T>(
     bytes: &mut Bytes,
     get: impl FnOnce(&mut Bytes) -> Result<T>,
 ) -> Result<Option<T>> {
+    get_bool(bytes)?.then(|| get(bytes)).transpose()
+}
+
+pub(crate) fn get_bool(bytes: &mut Bytes) -> Result<bool> {
     match get_u8(bytes)? {
-        0 => Ok(None),
-        1 => get(bytes).map(Some),
+        0 => Ok(false),
+        1 => Ok(true),
         other => Err(Malformed::UnknownKind(other)),
     }
 }

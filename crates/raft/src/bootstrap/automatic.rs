@@ -201,11 +201,8 @@ impl fmt::Display for BootstrapState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             BootstrapState::Blocked(obstacles) => {
-                f.write_str("no cluster yet: ")?;
-                for (at, obstacle) in obstacles.iter().enumerate() {
-                    let separator = if at == 0 { "" } else { "; " };
-                    write!(f, "{separator}{obstacle}")?;
-                }
+                let texts = Vec::from_iter(obstacles.iter().map(Obstacle::to_string));
+                write!(f, "no cluster yet: {}", texts.join("; "))?;
                 if self.needs_operator() {
                     f.write_str("; correct this, or use `tcpffee cluster form`")?;
                 }

@@ -11,6 +11,7 @@
 //!
 //! If several nodes have a table, the operator chooses a table by running the command on its node.
 
+use std::cmp::Reverse;
 use std::fmt;
 
 use super::{Bootstrap, InitialLog, LocalState, LogInfo, StoreContent, list};
@@ -337,12 +338,7 @@ fn leader_of(logs: impl Iterator<Item = LogInfo>) -> Option<(ClusterId, NodeId)>
 /// Returns the newest log and its node. On a tie the first log wins, which is that of the lowest
 /// node id if `logs` is sorted by id.
 fn newest(logs: impl Iterator<Item = (NodeId, LogInfo)>) -> Option<(NodeId, LogInfo)> {
-    logs.reduce(|best, next| {
-        match (next.1.last.term, next.1.last.index) > (best.1.last.term, best.1.last.index) {
-            true => next,
-            false => best,
-        }
-    })
+    logs.min_by_key(|(_, log)| Reverse((log.last.term, log.last.index)))
 }
 
 impl FormPlan {

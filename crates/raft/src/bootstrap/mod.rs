@@ -474,10 +474,7 @@ impl Bootstrap {
     }
 
     fn has_leader(&self) -> bool {
-        match self.content() {
-            StoreContent::Log(log) => log.leader.is_some(),
-            _ => false,
-        }
+        matches!(self.content(), StoreContent::Log(log) if log.leader.is_some())
     }
 
     /// Returns the voters of the initial cluster that have not been seen to accept it yet.

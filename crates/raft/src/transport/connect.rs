@@ -40,7 +40,7 @@ const UNSENT_BYTES: u32 = 128 * 1024;
 /// A listening socket for connections from peers.
 #[derive(Debug)]
 pub(super) struct Listener {
-    socket: TcpListener,
+    pub socket: TcpListener,
     /// Whether a connection may be waiting to be accepted.
     pub readable: bool,
     /// The earliest time for the next `accept`. It is set when `accept` fails for lack of
@@ -62,10 +62,6 @@ impl Listener {
             readable: false,
             accept_at: NodeTime(0),
         })
-    }
-
-    pub fn local_address(&self) -> io::Result<SocketAddr> {
-        self.socket.local_addr()
     }
 }
 

@@ -203,7 +203,7 @@ impl Transport {
     /// # Errors
     /// Fails if the operating system cannot return the socket's address.
     pub fn local_address(&self, purpose: Purpose) -> io::Result<SocketAddr> {
-        self.listeners[purpose as usize].local_address()
+        self.listeners[purpose as usize].socket.local_addr()
     }
 
     /// Returns whether poll events with this token must be passed to [`Transport::handle`].

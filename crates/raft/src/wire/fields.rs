@@ -40,14 +40,6 @@ pub(super) fn get_text(body: &mut Bytes, limit: usize) -> Result<String, Malform
     Ok(truncated(&text, limit).to_owned())
 }
 
-pub(super) fn get_bool(body: &mut Bytes) -> Result<bool, Malformed> {
-    match codec::get_u8(body)? {
-        0 => Ok(false),
-        1 => Ok(true),
-        other => Err(Malformed::UnknownKind(other)),
-    }
-}
-
 pub(super) fn put_purpose(out: &mut Vec<u8>, purpose: Purpose) {
     out.put_u8(purpose as u8);
 }

@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use bytes::{BufMut, Bytes};
 
-use super::fields::get_bool;
 use super::frame::{FrameError, FrameType, put_frame};
 use crate::codec::{self, Malformed, finished};
 use crate::entry::{Entry, Payload};
@@ -184,14 +183,14 @@ fn get_body(frame_type: FrameType, body: &mut Bytes) -> Result<Message> {
             last: codec::get_position(body)?,
         },
         FrameType::PreVoteReply => Message::PreVoteReply {
-            granted: get_bool(body)?,
+            granted: codec::get_bool(body)?,
         },
         FrameType::Vote => Message::Vote {
             last: codec::get_position(body)?,
-            transfer: get_bool(body)?,
+            transfer: codec::get_bool(body)?,
         },
         FrameType::VoteReply => Message::VoteReply {
-            granted: get_bool(body)?,
+            granted: codec::get_bool(body)?,
         },
         FrameType::Append => Message::Append {
             previous: codec::get_position(body)?,

@@ -28,7 +28,7 @@ pub mod preamble; // the first bytes of a connection
 pub mod rejection; // the reasons for rejecting a node in the handshake
 pub mod secrets; // the shared secrets, and the keys made from them
 
-mod fields; // encodes strings, booleans and `Purpose` inside frames
+mod fields; // encodes strings and `Purpose` inside frames
 pub mod frame; // splits the byte stream into frames: length, version, type, body
 pub mod message; // encodes Raft messages as frames
 pub mod proposal; // encodes commands for the leader, and the leader's replies
