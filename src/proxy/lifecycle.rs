@@ -417,9 +417,7 @@ impl Proxy {
         registry.forget_unused_counters();
         let is_gone = |id: GroupId| id.may_be_derived() && generation.groups.get(id).is_none();
         self.shared.cells.forget_groups(is_gone);
-        for worker in &self.shared.workers {
-            worker.assign(WorkerTask::NewGeneration);
-        }
+        self.assign_to_all(|| WorkerTask::NewGeneration);
     }
 
     /// Waits until closing listeners have freed enough descriptors for `sockets` new listening
@@ -497,9 +495,7 @@ impl Proxy {
     pub(super) fn set_udp_ports(&self, ports: Vec<Arc<UdpPort>>) {
         self.udp_ports.keep_only(&ports);
         let ports: Arc<[_]> = ports.into();
-        for worker in &self.shared.workers {
-            worker.assign(WorkerTask::UdpPorts(Arc::clone(&ports)));
-        }
+        self.assign_to_all(|| WorkerTask::UdpPorts(Arc::clone(&ports)));
     }
 
     /// Notes that shutdown has begun, so that the node is no longer ready. Clients are still served.
@@ -520,27 +516,27 @@ impl Proxy {
     /// that are queued at a group's `max_connections` no longer start to connect.
     pub fn cut_all(&self, end: End) {
         self.shared.is_resetting_all.store(true, Ordering::SeqCst);
-        for worker in &self.shared.workers {
-            worker.assign(WorkerTask::ResetAll(end));
-        }
+        self.assign_to_all(|| WorkerTask::ResetAll(end));
     }
 
     /// Resets the connections to local addresses that this host no longer has, such as a virtual
     /// IP. The workers add the number of these connections to `count`.
     pub(crate) fn cut_unreachable(&self, count: &Arc<AtomicU64>) {
-        for worker in &self.shared.workers {
-            worker.assign(WorkerTask::ResetUnreachable(Arc::clone(count)));
-        }
+        self.assign_to_all(|| WorkerTask::ResetUnreachable(Arc::clone(count)));
     }
 
     /// Stops the worker threads and waits until they have exited.
     pub fn quit(mut self) {
-        for worker in &self.shared.workers {
-            worker.assign(WorkerTask::Quit);
-        }
+        self.assign_to_all(|| WorkerTask::Quit);
         for thread in self.threads.drain(..) {
             // Ignore the result: a panic in a worker ends the whole process.
             let _ = thread.join();
+        }
+    }
+
+    fn assign_to_all(&self, task: impl Fn() -> WorkerTask) {
+        for worker in &self.shared.workers {
+            worker.assign(task());
         }
     }
 
@@ -575,7 +571,8 @@ impl Proxy {
 
     /// Returns a handle through which the statistics read the proxy's counters.
     pub fn view(&self) -> View {
-        View::new(Arc::clone(&self.shared))
+        let shared = Arc::clone(&self.shared);
+        View { shared }
     }
 }
 

@@ -55,10 +55,6 @@ pub struct Totals {
 }
 
 impl View {
-    pub(in crate::proxy) fn new(shared: Arc<Shared>) -> View {
-        View { shared }
-    }
-
     /// Returns the current configuration with its groups.
     pub(crate) fn in_force(&self) -> Arc<Generation> {
         self.shared.generation.load_full()

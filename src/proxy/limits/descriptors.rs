@@ -47,13 +47,9 @@ impl Descriptors {
     /// Divides the descriptors among the parts of the process. `listeners` and `checks` are the
     /// descriptors that the listening sockets and the health checks need.
     pub fn budget(self, listeners: usize, checks: usize) -> DescriptorBudget {
-        let Descriptors {
-            limit,
-            statistics,
-            own,
-        } = self;
+        let (limit, statistics) = (self.limit, self.statistics);
         // Shrink the reserve if the limit is small, but never below what the process itself needs.
-        let reserve = RESERVE.min(limit / 8).max(own + AFTER_START);
+        let reserve = RESERVE.min(limit / 8).max(self.own + AFTER_START);
         let pipes = MAX_PIPES.min(limit / 40);
         let taken = listeners + reserve + checks + statistics + pipes * 2;
         DescriptorBudget {

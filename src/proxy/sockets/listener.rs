@@ -12,6 +12,7 @@ use socket2::{Domain, Protocol, SockFilter, SockRef, Socket, Type};
 
 use crate::config::{self, ProcessSettings};
 use crate::net::sys;
+use crate::util::wait_until;
 
 use super::outgoing_ports::{self, overlap};
 
@@ -246,12 +247,8 @@ pub fn open(
 /// Checks that [`open`] could bind an address. The test socket never listens, so it accepts no
 /// client and does not block another process from binding.
 pub(crate) fn try_bind(address: SocketAddr, config: &ProcessSettings) -> io::Result<()> {
-    bind_one(
-        address,
-        BindOptions::of(config, config::Protocol::Tcp, address),
-        true,
-    )
-    .map(drop)
+    let options = BindOptions::of(config, config::Protocol::Tcp, address);
+    bind_one(address, options, true).map(drop)
 }
 
 /// Takes a lock that keeps other tcpffee processes from opening listeners until the returned socket
@@ -264,17 +261,14 @@ pub(super) fn lock_opening() -> Option<Socket> {
     /// How long to wait for the lock. After that, listeners are opened without it, because its
     /// holder may be stuck.
     const TIMEOUT: Duration = Duration::from_secs(2);
-    const POLL: Duration = Duration::from_millis(2);
     let name = socket2::SockAddr::unix("\0tcpffee-opens-listeners").ok()?;
     let lock = Socket::new(Domain::UNIX, Type::STREAM, None).ok()?;
-    let begun = std::time::Instant::now();
-    while let Err(error) = lock.bind(&name) {
-        if error.kind() != io::ErrorKind::AddrInUse || begun.elapsed() > TIMEOUT {
-            return None;
-        }
-        std::thread::sleep(POLL);
-    }
-    Some(lock)
+    let mut bound = Ok(());
+    wait_until(TIMEOUT, || {
+        bound = lock.bind(&name).map_err(|error| error.kind());
+        bound != Err(io::ErrorKind::AddrInUse)
+    });
+    bound.is_ok().then_some(lock)
 }
 
 /// Binds one socket for each worker at `address`.

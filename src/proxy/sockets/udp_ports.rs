@@ -131,22 +131,19 @@ impl UdpPorts {
                 return Ok(Arc::clone(port));
             }
             let is_new = !own.any(|own| overlap(own.address, address));
-            let options = BindOptions::of(config, Protocol::Udp, address);
+            let failed = |source| ListenError::of_udp(address, source);
             let sockets: io::Result<Vec<_>> = (0..workers)
-                .map(|it| bind_one(address, options, is_new && it == 0))
+                .map(|it| bind_one(address, config, is_new && it == 0))
                 .collect();
-            let sockets = sockets.map_err(|source| ListenError::of_udp(address, source))?;
+            let sockets = sockets.map_err(failed)?;
             let steering = if workers == 1 {
                 None
             } else if config.movable_addresses.is_empty() {
                 steer(&sockets, Steering::Mixed).ok()
             } else {
-                Some(
-                    steer(&sockets, Steering::Plain)
-                        .map_err(|source| ListenError::of_udp(address, source))?,
-                )
+                Some(steer(&sockets, Steering::Plain).map_err(failed)?)
             };
-            start_receiving(&sockets).map_err(|source| ListenError::of_udp(address, source))?;
+            start_receiving(&sockets).map_err(failed)?;
             Ok(self.add((address, v6only), sockets, steering))
         };
         config
@@ -160,18 +157,12 @@ impl UdpPorts {
     /// overlaps an open port is skipped, because the test socket would steal datagrams from that
     /// port.
     pub fn try_open(&self, config: &ProcessSettings) -> Result<(), ListenError> {
-        let (by_number, _lock) = (
-            self.by_number(),
-            config.has_ports(Protocol::Udp).then(lock_opening),
-        );
+        let by_number = self.by_number();
+        let _lock = config.has_ports(Protocol::Udp).then(lock_opening);
         for address in config.listen_addresses(Protocol::Udp) {
             let mut own = by_number.get(&address.port()).into_iter().flatten();
             if !own.any(|own| overlap(own.address, address)) {
-                let bound = bind_one(
-                    address,
-                    BindOptions::of(config, Protocol::Udp, address),
-                    true,
-                );
+                let bound = bind_one(address, config, true);
                 bound.map_err(|source| ListenError::of_udp(address, source))?;
             }
         }
@@ -220,17 +211,7 @@ impl UdpPorts {
 /// its port briefly, so other tcpffee processes are kept from opening ports meanwhile.
 pub(crate) fn try_bind_all(config: &ProcessSettings) -> Vec<(SocketAddr, io::Result<()>)> {
     let _lock = config.has_ports(Protocol::Udp).then(lock_opening);
-    let bind = |address| {
-        (
-            address,
-            bind_one(
-                address,
-                BindOptions::of(config, Protocol::Udp, address),
-                true,
-            )
-            .map(drop),
-        )
-    };
+    let bind = |address| (address, bind_one(address, config, true).map(drop));
     config
         .listen_addresses(Protocol::Udp)
         .into_iter()
@@ -251,7 +232,7 @@ fn start_receiving(sockets: &[OwnedFd]) -> io::Result<()> {
 
 /// Binds one UDP socket. SO_REUSEADDR is not set, because it would let any other program take over
 /// the port.
-fn bind_one(address: SocketAddr, options: BindOptions, is_first: bool) -> io::Result<OwnedFd> {
+fn bind_one(address: SocketAddr, config: &ProcessSettings, is_first: bool) -> io::Result<OwnedFd> {
     let kind = Type::DGRAM.nonblocking().cloexec();
     let socket = Socket::new(Domain::for_address(address), kind, None)?;
     // Drop all datagrams until every worker's socket is bound. If socket filters are not allowed, a
@@ -260,7 +241,7 @@ fn bind_one(address: SocketAddr, options: BindOptions, is_first: bool) -> io::Re
     let _ = socket.attach_filter(&[drop_all]);
     socket.set_send_buffer_size(BUFFER_BYTES)?;
     sys::set_int(&socket, libc::IPPROTO_IP, libc::IP_PKTINFO, 1)?;
-    options.bind(&socket, address, is_first)?;
+    BindOptions::of(config, Protocol::Udp, address).bind(&socket, address, is_first)?;
     if address.is_ipv6() {
         sys::set_int(&socket, libc::IPPROTO_IPV6, libc::IPV6_RECVPKTINFO, 1)?;
         // Allow answers from an address that is local only through a route. IPv4 allows this
