@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use mio::net::TcpStream;
 
-use super::request_head::{self, MAX_HEAD_BYTES, MAX_LINE_BYTES, ParseResult, RequestHead};
+use super::request_head::{self, MAX_HEAD_BYTES, MAX_LINE_BYTES, RequestHead};
 use crate::net::proxy_protocol;
 use crate::stats::response::Response;
 
@@ -244,8 +244,8 @@ impl Client {
                 Err(_) => return Some(Progress::Closed),
             }
             match request_head::parse(&self.received, is_own) {
-                ParseResult::Incomplete => {}
-                ParseResult::Complete(head) => {
+                Ok(None) => {}
+                Ok(Some(head)) => {
                     self.received.drain(..head.length);
                     self.parsed = 0;
                     let phase = Phase::Waiting {
@@ -255,7 +255,7 @@ impl Client {
                     self.enter(phase, WAIT_LIMIT, now);
                     return Some(Progress::Request(head));
                 }
-                ParseResult::Refused(response) => {
+                Err(response) => {
                     let is_head = self.received.starts_with(b"HEAD ");
                     let bytes = response.finished(false).to_bytes(is_head);
                     self.send(bytes, AfterResponse::Linger, now);

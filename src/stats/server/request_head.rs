@@ -31,35 +31,18 @@ pub struct RequestHead {
     pub length: usize,
 }
 
-/// The result of parsing the bytes of a request that have arrived so far.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ParseResult {
-    /// The request head is incomplete, and more bytes are needed.
-    Incomplete,
-    /// The request head is complete and valid.
-    Complete(RequestHead),
-    /// The request is invalid. The caller must send this error response, and close the connection.
-    Refused(Response),
-}
-
 /// A callback that returns whether a public host name, given without a trailing dot, belongs to
 /// this server.
 type IsOwn<'n> = &'n dyn Fn(&str) -> bool;
 
-/// Parses and checks the head of a request.
-pub fn parse(bytes: &[u8], is_own: IsOwn<'_>) -> ParseResult {
+/// Parses and checks the head of a request. Returns `None` if more bytes are needed. After an error,
+/// the caller must send that response, and close the connection.
+pub fn parse(bytes: &[u8], is_own: IsOwn<'_>) -> Result<Option<RequestHead>, Response> {
     let mut headers = [httparse::EMPTY_HEADER; MAX_HEADERS];
     let mut request = httparse::Request::new(&mut headers);
-    match request.parse(bytes) {
-        Ok(httparse::Status::Complete(length)) => match check(&request, length, bytes, is_own) {
-            Ok(head) => ParseResult::Complete(head),
-            Err(response) => ParseResult::Refused(response),
-        },
-        Ok(httparse::Status::Partial) => match too_long(bytes, bytes.len()) {
-            Some(response) => ParseResult::Refused(response),
-            None => ParseResult::Incomplete,
-        },
-        Err(error) => ParseResult::Refused(malformed(error)),
+    match request.parse(bytes).map_err(malformed)? {
+        httparse::Status::Complete(length) => check(&request, length, bytes, is_own).map(Some),
+        httparse::Status::Partial => too_long(bytes, bytes.len()).map_or(Ok(None), Err),
     }
 }
 

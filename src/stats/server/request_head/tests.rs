@@ -4,7 +4,7 @@ use proptest::prelude::*;
 
 use super::*;
 
-fn parsed(text: &str) -> ParseResult {
+fn parsed(text: &str) -> Result<Option<RequestHead>, Response> {
     parse(text.as_bytes(), &is_own)
 }
 
@@ -14,14 +14,14 @@ fn is_own(name: &str) -> bool {
 
 fn whole(text: &str) -> RequestHead {
     match parsed(text) {
-        ParseResult::Complete(head) => head,
+        Ok(Some(head)) => head,
         other => panic!("{text:?}: {other:?}"),
     }
 }
 
 fn refused(text: &str) -> u16 {
     match parsed(text) {
-        ParseResult::Refused(response) => response.status,
+        Err(response) => response.status,
         other => panic!("{text:?}: {other:?}"),
     }
 }
@@ -41,7 +41,7 @@ fn a_request_is_complete_only_with_its_last_byte() {
     assert_eq!(whole(text), expected);
     assert_eq!(whole(&format!("{text}rest")).length, text.len());
     for end in 0..text.len() {
-        assert_eq!(parsed(&text[..end]), ParseResult::Incomplete, "{end}");
+        assert_eq!(parsed(&text[..end]), Ok(None), "{end}");
     }
 }
 
@@ -195,7 +195,7 @@ fn health_is_answered_under_any_host_name() {
 #[test]
 fn the_refusal_of_a_host_name_names_the_setting_that_accepts_it() {
     let detail = |host: &str| match parsed(&format!("GET / HTTP/1.1\r\nHost: {host}\r\n\r\n")) {
-        ParseResult::Refused(response) => {
+        Err(response) => {
             let problem: serde_json::Value = serde_json::from_slice(&response.body).unwrap();
             problem["detail"].as_str().unwrap().to_owned()
         }
@@ -251,12 +251,12 @@ proptest! {
 
 fn check(bytes: &[u8]) -> Result<(), TestCaseError> {
     match parse(bytes, &is_own) {
-        ParseResult::Incomplete => prop_assert!(bytes.len() < MAX_HEAD_BYTES),
-        ParseResult::Refused(response) => {
+        Ok(None) => prop_assert!(bytes.len() < MAX_HEAD_BYTES),
+        Err(response) => {
             prop_assert!([400, 405, 413, 414, 421, 431, 505].contains(&response.status));
             prop_assert!(serde_json::from_slice::<serde_json::Value>(&response.body).is_ok());
         }
-        ParseResult::Complete(head) => {
+        Ok(Some(head)) => {
             prop_assert!(head.length <= bytes.len() && head.length < MAX_HEAD_BYTES);
             prop_assert!(head.target.starts_with('/'));
             prop_assert!(head.target.bytes().all(|byte| byte.is_ascii_graphic()));
