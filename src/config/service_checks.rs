@@ -352,7 +352,7 @@ fn first_message(top: &Table<'_>, config: &ServiceSettings, key: &ClientKey) {
     }
 }
 
-/// Warns about those `ports` of the setting `name` that are not listening ports.
+/// Warns about ports in `first_message_ports` and `send_proxy_ports` that are not listening ports.
 fn unlistened_ports(top: &Table<'_>, config: &ServiceSettings) {
     let is_listened = |&port: &u16| Protocol::ALL.iter().any(|&it| config.has_port(it, port));
     for (name, ports) in [

@@ -17,8 +17,7 @@ use super::{
 use crate::cluster;
 use crate::cluster::side_link::{ANSWER_TIMEOUT, Link, explain, out_of_order};
 use crate::proxy::{Departure, Proxy};
-use crate::util::counted;
-use crate::util::wait_until;
+use crate::util::{counted, wait_until};
 
 /// How long an evacuation waits for the cluster to have a leader.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(2);

@@ -452,14 +452,9 @@ impl Scheduler {
 
     fn expire_unchecked_names(&mut self) {
         let now = Instant::now();
-        while self
-            .unchecked_names
-            .front()
-            .is_some_and(|(at, _)| *at <= now)
-        {
-            if let Some((_, target)) = self.unchecked_names.pop_front() {
-                target.forget_report();
-            }
+        while let Some((_, target)) = self.unchecked_names.front().filter(|(at, _)| *at <= now) {
+            target.forget_report();
+            self.unchecked_names.pop_front();
         }
     }
 

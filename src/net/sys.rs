@@ -1,4 +1,4 @@
-//! System calls that no safe wrapper offers.
+//! System calls that the standard library does not offer.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};

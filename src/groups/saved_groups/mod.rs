@@ -102,7 +102,7 @@ enum LastingOrder {
     Disable,
 }
 
-/// The content of the `.groups` file, as parsed when reading.
+/// The content of the `.groups` file. The groups are borrowed for writing.
 #[derive(Serialize, Deserialize)]
 struct FileContent<Groups> {
     version: u32,

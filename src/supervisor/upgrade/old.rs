@@ -27,11 +27,10 @@ use crate::net::channel::{Channel, Outgoing, is_closed};
 use crate::proxy;
 use crate::supervisor::systemd::{STEP_TIMEOUT, ServiceManager};
 use crate::supervisor::{Ending, Supervisor, host_names};
-use crate::util::counted;
 use crate::util::disk_watch::{self, DiskTrouble, HANGS_AFTER, SLOW_SYNC};
 use crate::util::event_log::EventKind;
 use crate::util::state_file::sync_directory;
-use crate::util::wait_until;
+use crate::util::{counted, wait_until};
 
 /// How long the old process waits for the new process while the connections are paused.
 const PAUSED_TIMEOUT: Duration = Duration::from_secs(3);

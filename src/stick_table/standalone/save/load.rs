@@ -282,6 +282,6 @@ impl Loading {
     }
 }
 
-fn unix_ms(time: SystemTime) -> u64 {
+pub(super) fn unix_ms(time: SystemTime) -> u64 {
     in_ms(time.duration_since(UNIX_EPOCH).unwrap_or_default())
 }

@@ -10,9 +10,8 @@ use std::time::Duration;
 use crate::stick_table::Table;
 use crate::util::clock::{Clock, in_ms};
 use crate::util::locks::Lock;
-use crate::util::state_file;
 use crate::util::watched_loops::WatchedLoops;
-use crate::util::{disk_watch, wait_until};
+use crate::util::{disk_watch, state_file, wait_until};
 
 use super::KeyShape;
 use super::paths::Paths;

@@ -6,7 +6,7 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::thread::{self, JoinHandle};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime};
 
 use crossbeam_channel::{Receiver, Sender, bounded};
 use log::{debug, error, info};
@@ -146,7 +146,7 @@ impl SaveThread {
         if let Some(saved) = self.writer.result() {
             self.handle_save_result(saved);
         }
-        if !self.writer.is_busy() {
+        if !self.writer.is_busy {
             self.requests = std::mem::take(&mut self.shared.requests());
             if now >= self.next_save() || !self.requests.is_empty() {
                 self.begin_save(now);
@@ -160,7 +160,7 @@ impl SaveThread {
         let is_awaited = !self.requests.is_empty() || !self.shared.requests().is_empty();
         let next = if is_awaited {
             now + JOURNAL_DELAY
-        } else if self.writer.is_busy() {
+        } else if self.writer.is_busy {
             self.next_sweep // poll the writer's result at the next sweep
         } else {
             self.next_sweep.min(self.next_save())
@@ -356,12 +356,10 @@ impl SaveThread {
     }
 
     fn header(&self, sequence: u64, clean: bool) -> Header {
-        let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH);
-        let wall = since_1970.unwrap_or_default().as_millis();
         Header {
             shape: self.shape,
             sequence,
-            wall_ms: u64::try_from(wall).unwrap_or(u64::MAX),
+            wall_ms: super::load::unix_ms(SystemTime::now()),
             clean,
         }
     }
@@ -425,10 +423,6 @@ impl SaveWriter {
             thread,
             is_busy: false,
         })
-    }
-
-    fn is_busy(&self) -> bool {
-        self.is_busy
     }
 
     /// Passes a job to the writer thread. Panics if the previous job's result has not been

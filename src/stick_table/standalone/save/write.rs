@@ -10,8 +10,7 @@ use crate::stick_table::standalone::Table;
 use crate::stick_table::standalone::entry::{Entry, EntryState};
 use crate::stick_table::store::{SHARDS, SLOTS_PER_LOCK};
 use crate::util::clock::{Millis, in_ms};
-use crate::util::disk_watch;
-use crate::util::state_file;
+use crate::util::{disk_watch, state_file};
 
 use super::codec::{self, BLOCK_BYTES, FileKind, Header};
 use super::paths::Paths;
