@@ -1,7 +1,6 @@
 //! The stick tables' counters, in total and per group.
 
 use std::collections::HashMap;
-use std::ops::AddAssign;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 
@@ -35,30 +34,16 @@ pub struct Counts {
     pub refusals: u64,
 }
 
-/// The counters of one shard. The sum over all shards gives the table's [`Counts`].
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct ShardCounts {
-    pub assignments: u64,
-    pub hits: u64,
-    pub reassignments: u64,
-    pub moves: u64,
-    pub expiries: u64,
-    pub evictions: u64,
-    pub refusals: u64,
-    /// A counter that increases whenever the shard changes in a way that affects the save file. The
-    /// mere passing of time does not increase it.
-    pub changes: u64,
-}
-
-impl AddAssign<ShardCounts> for Counts {
-    fn add_assign(&mut self, shard: ShardCounts) {
-        self.assignments += shard.assignments;
-        self.hits += shard.hits;
-        self.reassignments += shard.reassignments;
-        self.moves += shard.moves;
-        self.expiries += shard.expiries;
-        self.evictions += shard.evictions;
-        self.refusals += shard.refusals;
+impl Counts {
+    /// Adds all counters of `other` except `entries`, which the table counts as a whole.
+    pub(super) fn add_events(&mut self, other: Counts) {
+        self.assignments += other.assignments;
+        self.hits += other.hits;
+        self.reassignments += other.reassignments;
+        self.moves += other.moves;
+        self.expiries += other.expiries;
+        self.evictions += other.evictions;
+        self.refusals += other.refusals;
     }
 }
 

@@ -202,14 +202,7 @@ impl Table {
     /// Adds the old process's counters to this table's, so that statistics continue after an
     /// upgrade.
     pub fn continue_counts(&self, before: Counts) {
-        let counts = &mut self.shards[0].lock().counts;
-        counts.assignments += before.assignments;
-        counts.hits += before.hits;
-        counts.reassignments += before.reassignments;
-        counts.moves += before.moves;
-        counts.expiries += before.expiries;
-        counts.evictions += before.evictions;
-        counts.refusals += before.refusals;
+        self.shards[0].lock().counts.add_events(before);
     }
 
     pub(super) fn adopt_entry(&self, used: &UsedEntry, is_open: bool, now: Millis) -> EntryRef {

@@ -112,6 +112,6 @@ impl Table {
     /// file. The mere passing of time does not increase it.
     pub(super) fn changes(&self) -> u64 {
         let shards = self.shards.iter();
-        shards.map(|cell| cell.lock().counts.changes).sum()
+        shards.map(|cell| cell.lock().changes).sum()
     }
 }

@@ -229,7 +229,7 @@ impl Table {
             ..Counts::default()
         };
         for cell in &self.shards {
-            counts += cell.lock().counts;
+            counts.add_events(cell.lock().counts);
         }
         counts
     }

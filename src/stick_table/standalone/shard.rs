@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use crate::config::ServiceId;
 use crate::groups::StickId;
-use crate::stick_table::counts::ShardCounts;
+use crate::stick_table::counts::Counts;
 use crate::stick_table::history::Cause;
 use crate::stick_table::listing::{self, ListedEntry};
 use crate::stick_table::store::{KeyHasher, NO_SLOT, SHARDS, SLOTS_PER_LOCK, Store, StoredEntry};
@@ -23,7 +23,10 @@ use super::services::{Services, Summaries};
 pub(in crate::stick_table) struct Shard {
     pub store: Store<Entry>,
     pub services: Services,
-    pub counts: ShardCounts,
+    pub counts: Counts,
+    /// A counter that increases whenever the shard changes in a way that affects the save file. The
+    /// mere passing of time does not increase it.
+    pub changes: u64,
     /// A copy of the table's settings, so that routing needs no lock besides the shard's.
     pub settings: Settings,
     pub expirations: Expirations,
@@ -65,7 +68,8 @@ impl Shard {
             store: Store::new(hasher),
             services: Services::new(number as usize, summaries),
             expirations: Expirations::all(in_ms(settings.expiration)),
-            counts: ShardCounts::default(),
+            counts: Counts::default(),
+            changes: 0,
             settings,
             journal_queue: VecDeque::new(),
             removed: Vec::new(),
@@ -83,7 +87,7 @@ impl Shard {
     pub fn apply(&mut self, settings: Settings, expirations: Expirations) {
         (self.settings, self.expirations) = (settings, expirations);
         self.services.forget_unused();
-        self.counts.changes += 1;
+        self.changes += 1;
     }
 
     /// Advances the shard's clock to `now`, and returns the shard's time. That time never runs
@@ -145,7 +149,7 @@ impl Shard {
         if key.slice.is_some() {
             self.routed.push(&mut self.store, slot);
         }
-        self.counts.changes += 1;
+        self.changes += 1;
         slot
     }
 
@@ -172,7 +176,7 @@ impl Shard {
         entry.connecting = 1;
         entry.last_activity = now;
         entry.stored = false;
-        self.counts.changes += 1;
+        self.changes += 1;
     }
 
     /// Changes the id by which the stick in `slot` refers to its group. The group itself stays the
@@ -181,7 +185,7 @@ impl Shard {
         self.note_change(slot);
         let entry = &mut self.store[slot];
         (entry.group, entry.stored) = (id, false);
-        self.counts.changes += 1;
+        self.changes += 1;
         self.queue_for_journal(slot);
     }
 
@@ -234,7 +238,7 @@ impl Shard {
         let entry = &mut self.store[slot];
         if entry.state != EntryState::Active {
             entry.activate();
-            self.counts.changes += 1;
+            self.changes += 1;
         }
         entry.connecting = entry.connecting.saturating_sub(1);
         entry.open += 1;
@@ -259,7 +263,7 @@ impl Shard {
         if entry.visits != visits {
             entry.visits = visits;
             entry.stored = false; // the new eviction rank must be written to the journal
-            self.counts.changes += 1;
+            self.changes += 1;
         }
     }
 
@@ -271,7 +275,7 @@ impl Shard {
         entry.last_activity = now;
         if entry.state == EntryState::Lapsed {
             entry.state = EntryState::Active;
-            self.counts.changes += 1;
+            self.changes += 1;
         }
         if entry.is_idle() {
             self.services.push_idle(&mut self.store, slot);
@@ -288,7 +292,7 @@ impl Shard {
         if entry.is_provisional() {
             entry.visits = entry.visits.delivered(true);
             entry.activate();
-            self.counts.changes += 1;
+            self.changes += 1;
             if entry.is_idle() {
                 self.services.push_idle(&mut self.store, slot);
             }
@@ -359,7 +363,7 @@ impl Shard {
             return;
         }
         entry.stored = true;
-        self.counts.changes += 1;
+        self.changes += 1;
         if !entry.flags.has(Flags::QUEUED) {
             entry.flags.set(Flags::QUEUED, true);
             self.journal_queue.push_back(slot);
@@ -381,7 +385,7 @@ impl Shard {
         if self.has_journal {
             self.removed.push(entry.key().to_key());
         }
-        self.counts.changes += 1;
+        self.changes += 1;
         entry
     }
 
