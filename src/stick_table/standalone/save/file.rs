@@ -33,7 +33,7 @@ pub(super) enum Unusable {
 #[derive(Debug)]
 pub(super) struct EntryFile {
     frames: Frames,
-    header: Header,
+    pub header: Header,
 }
 
 impl EntryFile {
@@ -64,10 +64,6 @@ impl EntryFile {
             });
         }
         Ok(EntryFile { frames, header })
-    }
-
-    pub fn header(&self) -> Header {
-        self.header
     }
 
     /// Passes each stick of a save to `take`. An error means that the file is incomplete or

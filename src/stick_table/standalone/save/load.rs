@@ -132,7 +132,7 @@ impl Loading {
         let mut entries = Vec::new();
         let read = EntryFile::open(&path, FileKind::Save, self.shape).and_then(|mut file| {
             file.read_save(|entry| entries.push(entry))?;
-            Ok(file.header())
+            Ok(file.header)
         });
         match read {
             Ok(header) => Some((header, entries)),
@@ -267,17 +267,13 @@ impl Loading {
                  ({error}) and will be overwritten"
             ),
         };
-        self.warn(note);
+        error!("{note}");
+        self.has_bad_files = true;
+        self.notes.push(note);
     }
 
     fn note(&mut self, note: String) {
         info!("{note}");
-        self.notes.push(note);
-    }
-
-    fn warn(&mut self, note: String) {
-        error!("{note}");
-        self.has_bad_files = true;
         self.notes.push(note);
     }
 }

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -116,7 +116,7 @@ impl TableSaver {
     /// or soon if the disk is slow or hangs.
     pub(crate) fn save_now(&self) -> Result<(), String> {
         let (request, result) = crossbeam_channel::bounded(1);
-        self.shared.requests().push(request);
+        self.shared.requests.locked().push(request);
         self.thread.iter().for_each(|it| it.thread().unpark());
         wait_until(SAVE_TIMEOUT, || {
             !result.is_empty() || disk_watch::trouble().is_some()
@@ -206,10 +206,6 @@ impl Drop for TableSaver {
 }
 
 impl Shared {
-    pub fn requests(&self) -> MutexGuard<'_, Vec<SaveRequest>> {
-        self.requests.locked()
-    }
-
     /// Records a successful full save if `error` is `None`, and otherwise a failed full save or
     /// journal sync.
     pub fn note_save(&self, error: Option<String>) {

@@ -16,6 +16,7 @@ use crate::stick_table::Table;
 use crate::stick_table::store::SHARDS;
 use crate::util::clock::{Clock, Millis};
 use crate::util::disk_watch;
+use crate::util::locks::Lock;
 use crate::util::watched_loops::{WatchedLoop, WatchedLoops};
 
 use super::KeyShape;
@@ -147,7 +148,7 @@ impl SaveThread {
             self.handle_save_result(saved);
         }
         if !self.writer.is_busy {
-            self.requests = std::mem::take(&mut self.shared.requests());
+            self.requests = std::mem::take(&mut self.shared.requests.locked());
             if now >= self.next_save() || !self.requests.is_empty() {
                 self.begin_save(now);
             }
@@ -157,7 +158,7 @@ impl SaveThread {
             self.write_journal();
             return;
         }
-        let is_awaited = !self.requests.is_empty() || !self.shared.requests().is_empty();
+        let is_awaited = !self.requests.is_empty() || !self.shared.requests.locked().is_empty();
         let next = if is_awaited {
             now + JOURNAL_DELAY
         } else if self.writer.is_busy {
@@ -370,7 +371,7 @@ impl SaveThread {
 fn first_sequence(paths: &Paths, shape: KeyShape) -> u64 {
     let journals = paths.journals().unwrap_or_default();
     let save = EntryFile::open(paths.save(), FileKind::Save, shape);
-    let named = save.map_or(0, |save| save.header().sequence);
+    let named = save.map_or(0, |save| save.header.sequence);
     journals.last().map_or(0, |&last| last).max(named) + 1
 }
 
