@@ -100,10 +100,8 @@ impl Policies {
 
 fn remove(selector: Selector, direction: u8) -> io::Result<()> {
     let mut message = DelGetMessage::default();
-    (
-        message.user_policy_id.selector,
-        message.user_policy_id.direction,
-    ) = (selector, direction);
+    message.user_policy_id.selector = selector;
+    message.user_policy_id.direction = direction;
     Netlink::open(XFRM)?
         .request(NLM_F_ACK, XfrmMessage::DeletePolicy(message))
         .map(drop)

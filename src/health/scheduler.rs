@@ -319,12 +319,7 @@ impl Scheduler {
 
     /// Handles the result of a check that a thread of the pool has run.
     fn finish(&mut self, result: JobResult) {
-        let JobResult {
-            key,
-            outcome,
-            queued,
-            took,
-        } = result;
+        let (key, outcome, took) = (result.key, result.outcome, result.took);
         self.pool.note_result(!self.timetable.has(key));
         if matches!(outcome, Outcome::Failed(_)) {
             self.timetable.cancel_hurry(key);
@@ -338,7 +333,7 @@ impl Scheduler {
                 Outcome::NotRun(why) => log::debug!("{title}: not run: {why}"),
             }
         }
-        self.warn_late(key, Some(queued));
+        self.warn_late(key, Some(result.queued));
         if matches!(outcome, Outcome::Failed(_)) {
             self.look_up_again(key);
         }

@@ -279,7 +279,7 @@ pub(super) trait Sharded {
         let from = match from {
             None if self.list_address(ip, &mut page, &is_wanted) => return (page.entries, None),
             None => {
-                page.restart();
+                page = Page::new(limits, page.at);
                 Cursor { shard, slot: 0 }
             }
             // Return nothing for a cursor in another shard: all sticks of one address are in the
@@ -399,12 +399,6 @@ impl Page {
 
     fn has_room_for_entries(&self) -> bool {
         self.entries.len() < self.limits.limit && self.slice_bytes < self.limits.slice_bytes
-    }
-
-    /// Empties the page. The budget of storage slots to scan is not reset.
-    fn restart(&mut self) {
-        self.entries.clear();
-        self.slice_bytes = 0;
     }
 
     /// Adds a stick to the page if `is_wanted` accepts it. Returns `Break` once the page is full.

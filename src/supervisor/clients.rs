@@ -9,7 +9,6 @@ use crate::control::ConnectionsFilter;
 use crate::groups::{Group, Status, StickId};
 use crate::proxy::Selection;
 use crate::proxy::generation::Generation;
-use crate::stick_table::listing::EntryView;
 use crate::stick_table::replicated::node::{Answers, NotPlaced};
 use crate::stick_table::{Key, KeyParts, PageLimits, is_outranked};
 use crate::util::clock::Millis;
@@ -33,11 +32,25 @@ impl Supervisor {
         Ok(Report { text, lines })
     }
 
-    pub(super) fn remove_stick(&self, key: &str) -> Result<Report, String> {
-        let remove = |key| self.mode.remove_stick(key, self.clock.now());
-        let mut report = remove_stick(&self.proxy.in_force(), key, remove)?;
-        report.lines.extend(self.save_sticks());
-        Ok(report)
+    /// Removes the stick whose key is `text`. Fails if the key is invalid or has no stick.
+    pub(super) fn remove_stick(&self, text: &str) -> Result<Report, String> {
+        let generation = &self.proxy.in_force();
+        let key = parse_key(generation, text)?;
+        let shown = key.as_ref().to_string();
+        let hint = match key.as_ref().parts().address {
+            Some(ip) => format!("`tcpffee sticks --ip {ip}` lists those of its address"),
+            None => "`tcpffee sticks` lists them".to_owned(),
+        };
+        let Some(removed) = self.mode.remove_stick(key, self.clock.now())? else {
+            return Err(format!("no stick entry has the key {shown}; {hint}"));
+        };
+        let group = title_of(generation, removed.group);
+        let text = format!("{shown} is removed from the stick table; it belonged to {group}");
+        log::info!("{text}");
+        let is_clustered = !generation.config.peers.is_empty();
+        let remaining = remaining_connections(removed.connections, is_clustered);
+        let lines = remaining.into_iter().chain(self.save_sticks()).collect();
+        Ok(Report { text, lines })
     }
 
     pub(super) fn move_stick(&self, key: &str, group: &str, close: bool) -> Result<Report, String> {
@@ -302,39 +315,9 @@ fn title_of(generation: &Generation, stick_id: StickId) -> String {
     }
 }
 
-/// Removes the stick whose key is `text`, and describes the result. `remove` does the removal, and
-/// returns the removed stick if there was one.
-///
-/// # Errors
-/// `text` is not a valid key, the key has no stick, or `remove` fails.
-fn remove_stick(
-    generation: &Generation,
-    text: &str,
-    remove: impl FnOnce(Key) -> Result<Option<EntryView>, String>,
-) -> Result<Report, String> {
-    let key = parse_key(generation, text)?;
-    let shown = key.as_ref().to_string();
-    let hint = match key.as_ref().parts().address {
-        Some(ip) => format!("`tcpffee sticks --ip {ip}` lists those of its address"),
-        None => "`tcpffee sticks` lists them".to_owned(),
-    };
-    let Some(removed) = remove(key)? else {
-        return Err(format!("no stick entry has the key {shown}; {hint}"));
-    };
-    let group = title_of(generation, removed.group);
-    let text = format!("{shown} is removed from the stick table; it belonged to {group}");
-    log::info!("{text}");
-    let is_clustered = !generation.config.peers.is_empty();
-    let remaining = remaining_connections(removed.connections, is_clustered);
-    Ok(Report {
-        text,
-        lines: remaining.into_iter().collect(),
-    })
-}
-
 /// Returns a line that tells the operator that a removed stick's open connections continue, or
 /// `None` if there are none. In a cluster, `count` is a number of nodes rather than connections
-/// ([`EntryView::connections`]).
+/// (`EntryView::connections`).
 fn remaining_connections(count: u32, is_clustered: bool) -> Option<String> {
     match (count, is_clustered) {
         (0, _) => None,

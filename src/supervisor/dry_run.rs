@@ -172,36 +172,25 @@ impl Supervisor {
 fn fate_of_group(group: &Group, new: &Generation) -> Option<Fate> {
     let before = &group.settings.service;
     let service = before.title();
+    let refused = |why| (Effect::IsRefused, why);
     let Some(after) = new.config.service(before.id).filter(|it| it.has_ports()) else {
         return Some(match new.config.moved_port(before) {
             Some((_, heir)) => (
                 Effect::MayMove,
                 format!("the sticks of {service} do not apply in {}", heir.title()),
             ),
-            None => (
-                Effect::IsRefused,
-                format!("{service} has no ports any more"),
-            ),
+            None => refused(format!("{service} has no ports any more")),
         });
     };
     if !is_still_reached(before, after) {
-        return Some((
-            Effect::IsRefused,
-            format!("{service} no longer listens where it did"),
-        ));
+        return Some(refused(format!("{service} no longer listens where it did")));
     }
     let fate = fate_in_service(group, after, new)?;
     let mut others = new.groups.of_service(before.id);
-    Some(
-        if others.any(|it| it.status() == Status::Up && serves_any(it)) {
-            fate
-        } else {
-            (
-                Effect::IsRefused,
-                format!("no group of {service} would take them"),
-            )
-        },
-    )
+    if others.any(|it| it.status() == Status::Up && serves_any(it)) {
+        return Some(fate);
+    }
+    Some(refused(format!("no group of {service} would take them")))
 }
 
 fn is_still_reached(before: &ServiceSettings, after: &ServiceSettings) -> bool {

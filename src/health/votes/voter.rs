@@ -115,9 +115,7 @@ impl Voter {
     fn report_votes(&mut self, log: &dyn VoteLog, now: Millis) {
         let mut own = self.checks.read().states();
         let state = self.shared.state();
-        let mut disagreements = self.shared.disagreements();
-        disagreements.update(&state, &own, now);
-        drop(disagreements);
+        self.shared.disagreements().update(&state, &own, now);
         if !self.votes.is_ready(&state, now) {
             return;
         }

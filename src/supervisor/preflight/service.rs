@@ -173,10 +173,8 @@ impl Service {
 
 /// Switches the calling thread, but no other thread, to this user and these Unix groups.
 fn become_user(user: u32, groups: &[Gid]) -> io::Result<()> {
-    let (user, &group) = (
-        Uid::from_raw(user),
-        groups.first().ok_or(ErrorKind::NotFound)?,
-    );
+    let user = Uid::from_raw(user);
+    let &group = groups.first().ok_or(ErrorKind::NotFound)?;
     set_thread_groups(groups)?;
     set_thread_res_gid(group, group, group)?;
     Ok(set_thread_res_uid(user, user, user)?)

@@ -211,8 +211,7 @@ impl Connection {
         if let Err(error) = sent {
             self.warned.call_once(|| {
                 log::warn!(
-                    "cannot notify the service manager at {}: {error}; further failures are not logged",
-                    self.socket
+                    "cannot notify the service manager at {}: {error}; further failures are not logged", self.socket.shown.display()
                 );
             });
         }
@@ -222,7 +221,7 @@ impl Connection {
 impl fmt::Debug for ServiceManager {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.connection {
-            Some(connection) => write!(f, "ServiceManager({})", connection.socket),
+            Some(connection) => write!(f, "ServiceManager({})", connection.socket.shown.display()),
             None => f.write_str("ServiceManager(none)"),
         }
     }

@@ -1,7 +1,7 @@
 //! The protocol of sd_notify(3): datagrams with one assignment per line, sent to `NOTIFY_SOCKET`.
 
 use std::ffi::{OsStr, OsString};
-use std::fmt::{self, Write};
+use std::fmt::Write;
 use std::io::{self, ErrorKind};
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;
@@ -78,7 +78,7 @@ impl Message {
 pub(super) struct NotifySocket {
     socket: UnixDatagram,
     address: SocketAddr,
-    shown: OsString,
+    pub shown: OsString,
 }
 
 impl NotifySocket {
@@ -112,11 +112,5 @@ impl NotifySocket {
                 Err(error) => return Err(error),
             }
         }
-    }
-}
-
-impl fmt::Display for NotifySocket {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}", self.shown.display())
     }
 }
