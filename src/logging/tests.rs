@@ -1,5 +1,6 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Condvar, Mutex};
+use std::thread;
 use std::time::Instant;
 
 use log::{Level, LevelFilter};

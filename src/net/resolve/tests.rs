@@ -2,8 +2,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
 
-use super::lookups::shown;
 use super::*;
+use crate::util::joined;
 use crate::util::locks::Lock;
 use std::thread;
 
@@ -75,7 +75,7 @@ fn report_to(sender: Sender<Change>) -> Box<OnChange> {
 
 fn answer(name: &ResolvedName) -> Option<String> {
     let addresses = name.addresses();
-    (!addresses.is_empty()).then(|| shown(&addresses))
+    (!addresses.is_empty()).then(|| joined(&addresses))
 }
 
 #[test]
@@ -103,7 +103,7 @@ fn an_unknown_name_is_reported_and_can_resolve_later() {
     assert_eq!(zone.names.resolve_first(LONG), ["late.test"]);
     assert_eq!(answer(&name), None);
     zone.set("late.test", &["::1"]);
-    assert_eq!(shown(&zone.changes.recv_timeout(LONG).unwrap().to), "::1");
+    assert_eq!(joined(&zone.changes.recv_timeout(LONG).unwrap().to), "::1");
     assert_eq!(answer(&name).as_deref(), Some("::1"));
 }
 
@@ -135,7 +135,7 @@ fn a_suspect_name_is_looked_up_at_once_but_not_too_often() {
     zone.set("a.test", &["127.0.0.12"]);
     zone.names.refresh("a.test");
     let change = zone.changes.recv_timeout(LONG).unwrap();
-    assert_eq!(shown(&change.to), "127.0.0.12");
+    assert_eq!(joined(&change.to), "127.0.0.12");
     assert!(begun.elapsed() < settings.resolved, "{:?}", begun.elapsed());
     // Look-ups stay `settings.suspect` apart, however often `refresh` is called.
     let (begun, before) = (Instant::now(), zone.rounds.load(Ordering::SeqCst));
@@ -169,7 +169,7 @@ fn a_name_that_becomes_suspect_during_a_look_up_is_looked_up_again() {
     names.refresh("a.test");
     for ip in ["127.0.0.11", "127.0.0.12"] {
         release.send(ip).unwrap();
-        assert_eq!(shown(&changes.recv_timeout(LONG).unwrap().to), ip);
+        assert_eq!(joined(&changes.recv_timeout(LONG).unwrap().to), ip);
     }
     // Drop the resolver, so that its thread exits instead of starting another look-up.
     drop(names);
@@ -189,7 +189,7 @@ fn a_shuffled_answer_changes_nothing() {
     zone.set("a.test", &["127.0.0.13", "127.0.0.12", "127.0.0.13"]);
     let change = zone.changes.recv_timeout(LONG).unwrap();
     assert_eq!(
-        shown(&change.to),
+        joined(&change.to),
         "127.0.0.12, 127.0.0.13",
         "what stays is first"
     );
@@ -220,7 +220,7 @@ fn names_out_of_use_are_no_longer_looked_up() {
     let anew = zone.names.get("a.test").unwrap();
     assert!(!Arc::ptr_eq(&name, &anew));
     let change = zone.changes.recv_timeout(LONG).unwrap();
-    assert_eq!(shown(&change.to), "127.0.0.12");
+    assert_eq!(joined(&change.to), "127.0.0.12");
     assert_eq!(
         answer(&name).as_deref(),
         Some("127.0.0.11"),

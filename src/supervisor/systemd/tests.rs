@@ -126,7 +126,7 @@ fn without_a_valid_socket_nothing_is_sent() {
         &[("WATCHDOG_USEC", "3000000")],
     ] {
         let service = service_manager(vars);
-        assert!(!service.is_connected(), "{vars:?}");
+        assert!(service.connection.is_none(), "{vars:?}");
         assert_eq!(service.watchdog_timeout(), None);
         service.ready("nobody listens");
     }
