@@ -51,10 +51,8 @@ pub struct Drain {
 /// left.
 pub fn drain(state: &StateDir, arguments: Drain) -> ExitCode {
     let (process, started) = (RunningProcess::new(state), Instant::now());
-    let (which, keep) = (
-        (&*arguments.group, arguments.host.as_deref()),
-        arguments.keep,
-    );
+    let which = (&*arguments.group, arguments.host.as_deref());
+    let keep = arguments.keep;
     let result =
         order_groups(&process, which, |group| Order::Drain { group, keep }).and_then(|groups| {
             let awaited = groups.iter().filter(|_| arguments.wait);

@@ -97,10 +97,8 @@ pub(super) fn cut(text: &str, width: usize) -> String {
     if characters.len() <= width {
         return text.to_owned();
     }
-    let (start, end) = (
-        &characters[..width - width / 3 - 1],
-        &characters[characters.len() - width / 3..],
-    );
+    let start = &characters[..width - width / 3 - 1];
+    let end = &characters[characters.len() - width / 3..];
     start.iter().chain(&['…']).chain(end).collect()
 }
 

@@ -167,10 +167,8 @@ impl ClusterView {
     /// Returns the connected nodes that take this node's session list, each with its address for links.
     pub(crate) fn session_list_receivers(&self) -> Vec<(NodeId, SocketAddr)> {
         let replica = self.node.replica();
-        let (roles, mut peers) = (
-            replica.roles(),
-            super::notes::connected(&self.stick_table.status()),
-        );
+        let roles = replica.roles();
+        let mut peers = super::notes::connected(&self.stick_table.status());
         peers.retain(|(id, _)| {
             Capability::SessionLists.is_in(replica.version())
                 && self.notes.is_member(*id)

@@ -90,10 +90,8 @@ pub(super) fn guess_by_host(
 ) -> Result<Option<MacAddress>, NodeIdError> {
     match choose(&config.peers, &Own::find(config), &|_| Vec::new()) {
         Err(NodeIdError::NoHost { may_come: true, .. }) => {
-            let (stored, mut ids) = (
-                stored_id(environment),
-                config.peers.iter().map(|it| it.mac_address),
-            );
+            let stored = stored_id(environment);
+            let mut ids = config.peers.iter().map(|it| it.mac_address);
             Ok(ids.find(|&it| Some(node_id(it)) == stored))
         }
         result => result.map(Some),

@@ -334,10 +334,8 @@ impl PreparedCluster {
 /// Returns a factory for the stick table's Raft state machine. Each new state machine clears this
 /// node's replica of the table, and then applies the log to it.
 fn table_machines(node: &Node, sync: &Arc<SyncHandle>) -> MakeMachine {
-    let (replica, own, sync) = (
-        Arc::clone(node.replica()),
-        node.identity().node,
-        Arc::clone(sync),
-    );
+    let replica = Arc::clone(node.replica());
+    let own = node.identity().node;
+    let sync = Arc::clone(sync);
     Box::new(move || machine(Arc::clone(&replica), own, Box::new(Arc::clone(&sync))))
 }

@@ -86,10 +86,8 @@ impl ProcessSettings {
     /// hosts cannot reach them. Returns only `raft_bind_addr` if all four sockets take their
     /// address from it.
     pub fn keys_on_loopback(&self) -> Vec<&'static str> {
-        let (keys, sockets) = (
-            self.raft_sockets.on_loopback(),
-            self.raft_sockets.with_keys(),
-        );
+        let keys = self.raft_sockets.on_loopback();
+        let sockets = self.raft_sockets.with_keys();
         let mut addresses = sockets
             .iter()
             .map(|(_, socket)| (socket.ip(), socket.port()));

@@ -13,10 +13,8 @@ pub(super) fn correction(text: &str, at: usize) -> Option<String> {
     const MAX_WORD_BYTES: usize = 80;
     let is_part = |it: char| it.is_ascii_alphanumeric() || ".:/-_%*".contains(it);
     let (before, after) = text.split_at_checked(at)?;
-    let (start, end) = (
-        before.trim_end_matches(is_part).len(),
-        text.len() - after.trim_start_matches(is_part).len(),
-    );
+    let start = before.trim_end_matches(is_part).len();
+    let end = text.len() - after.trim_start_matches(is_part).len();
     let (word, line) = (&text[start..end], text[..start].rsplit('\n').next()?);
     let is_value =
         text[..start].trim_end().ends_with(['=', '[', ',']) && !line.trim_start().starts_with('[');

@@ -143,10 +143,8 @@ impl Ranking {
         measure: Measure,
         groups: impl ExactSizeIterator<Item = &'g Group>,
     ) -> Ranking {
-        let (fallen_loads, tree) = (
-            FallenLoads::new(groups.len()),
-            Tree(vec![OUT; 2 * groups.len()]),
-        );
+        let fallen_loads = FallenLoads::new(groups.len());
+        let tree = Tree(vec![OUT; 2 * groups.len()]);
         let mut last_turns = Vec::new();
         for (place, group @ Group { counters, .. }) in groups.enumerate() {
             if matches!(measure, Measure::Sticks | Measure::ConnectionsThenSticks) {

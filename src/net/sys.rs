@@ -61,10 +61,8 @@ pub(crate) fn get_option<T: OptionValue>(
 ) -> io::Result<T> {
     // SAFETY: `OptionValue` guarantees that every bit pattern, including all zeros, is a valid `T`.
     let mut value: T = unsafe { std::mem::zeroed() };
-    let (socket, mut length) = (
-        socket.as_fd().as_raw_fd(),
-        size_of::<T>() as libc::socklen_t,
-    );
+    let socket = socket.as_fd().as_raw_fd();
+    let mut length = size_of::<T>() as libc::socklen_t;
     // SAFETY: the kernel writes at most `length` bytes, which is the size of `value`.
     let result = unsafe {
         libc::getsockopt(

@@ -239,10 +239,8 @@ pub fn enter_tcp(sessions: &mut Sessions, cx: &mut Context, service: &Service) -
 /// The evicted session is a UDP session that is probably finished, or a connection that still waits
 /// for its server. Nothing is evicted if `own` has such a waiting connection itself.
 fn evict_from_large_service(sessions: &mut Sessions, cx: &mut Context, own: ServiceId) -> bool {
-    let (generation, large) = (
-        Rc::clone(&cx.generation),
-        cx.shared.connections.max() / LARGE_PART,
-    );
+    let generation = Rc::clone(&cx.generation);
+    let large = cx.shared.connections.max() / LARGE_PART;
     let mut others = generation
         .services
         .iter()

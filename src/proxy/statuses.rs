@@ -100,10 +100,8 @@ impl Statuses {
     /// checks, so that one pass brings a group back. `key = "everybody"` keeps its `rise`, as the first
     /// group back gets all clients.
     fn note_outage(&self, generation: &Generation, service: &ServiceSettings) {
-        let (groups, now) = (
-            || generation.groups.of_service(service.id),
-            self.shared.clock.now(),
-        );
+        let groups = || generation.groups.of_service(service.id);
+        let now = self.shared.clock.now();
         // A group that `clients` reserves is no help to all other clients.
         let are_all_reserved = groups().all(|it| it.settings.is_reserved());
         let helps = |it: &Group| {

@@ -53,12 +53,10 @@ impl FileWatch {
             return known.clone();
         }
         let warning = Arc::new(OnceLock::new());
-        let (result, path, environment, generation) = (
-            Arc::clone(&warning),
-            path.to_owned(),
-            seen.environment.clone(),
-            generation(),
-        );
+        let result = Arc::clone(&warning);
+        let path = path.to_owned();
+        let environment = seen.environment.clone();
+        let generation = generation();
         let read = move || result.set(compare(&path, &environment, &generation.config));
         threads::spawn_new("config-file", read).ok()?;
         (seen.stamp, seen.warning) = (stamp, Arc::clone(&warning));

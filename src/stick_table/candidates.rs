@@ -92,10 +92,8 @@ pub(super) fn lineup_for<'g>(
     groups: &'g Groups,
     key: KeyRef<'_>,
 ) -> Option<(&'g Pool, Guard<Arc<Lineup>>)> {
-    let (service, parts) = (
-        key.ip.service(),
-        groups.has_preferences().then(|| key.parts()),
-    );
+    let service = key.ip.service();
+    let parts = groups.has_preferences().then(|| key.parts());
     let pools = groups.pools_of(service)?;
     let mut listing = parts
         .iter()

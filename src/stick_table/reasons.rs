@@ -44,10 +44,8 @@ pub(crate) fn exclusions<'g>(
     now: Millis,
 ) -> Vec<(&'g Group, String)> {
     let ids = |groups: &[&Group]| groups.iter().map(|it| it.id).collect::<HashSet<_>>();
-    let (up, candidates) = (
-        up_for(groups, port, key),
-        candidates_for(groups, port, key, &[], now),
-    );
+    let up = up_for(groups, port, key);
+    let candidates = candidates_for(groups, port, key, &[], now);
     let rank = candidates.first().map(|it| it.backup_rank());
     let (trusted, fitting, able) = (trusted(&up), ids(&up), ids(&candidates));
     let chosen = ids(&with_room(candidates));

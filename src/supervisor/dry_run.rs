@@ -275,10 +275,8 @@ fn fate_of_client(
     now: Millis,
 ) -> Option<Fate> {
     let key = stick.key.as_ref();
-    let (before, after) = (
-        old.service(key.ip.service())?,
-        new.service(key.ip.service())?,
-    );
+    let before = old.service(key.ip.service())?;
+    let after = new.service(key.ip.service())?;
     if key
         .parts()
         .address

@@ -329,11 +329,9 @@ pub fn describe_after_reload(
                 previous.title
             );
         };
-        let (title, id, command) = (
-            group.title(),
-            group.settings.handle(),
-            command(previous.status),
-        );
+        let title = group.title();
+        let id = group.settings.handle();
+        let command = command(previous.status);
         match saved_groups.order(group.id) {
             Some(lasting) if group.state().is_held => {
                 format!("{title} is {lasting}: {HOLD_REASON}")

@@ -115,10 +115,8 @@ impl Failover {
         {
             return;
         }
-        let (worked, groups) = (
-            std::mem::take(&mut self.worked_before),
-            &process.in_force().groups,
-        );
+        let worked = std::mem::take(&mut self.worked_before);
+        let groups = &process.in_force().groups;
         let was_up = |it: &&Group| worked.contains(&it.id) && it.intended_status() == Status::Up;
         let is_manual = |it: &&Group| {
             it.settings

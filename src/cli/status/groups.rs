@@ -124,10 +124,8 @@ pub(super) fn troubled_groups_table(groups: &[Group], rates: Option<&Rates<'_>>)
             .filter(|it| it.status != "Up" || it.failing || it.queued > 0),
     );
     wrong.sort_by_key(|it| !it.failing);
-    let (well, more) = (
-        groups.len() - wrong.len(),
-        wrong.len().saturating_sub(MAX_LISTED_GROUPS),
-    );
+    let well = groups.len() - wrong.len();
+    let more = wrong.len().saturating_sub(MAX_LISTED_GROUPS);
     wrong.truncate(MAX_LISTED_GROUPS);
     let lines = if wrong.is_empty() {
         Vec::new()

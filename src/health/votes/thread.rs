@@ -53,10 +53,8 @@ impl HealthVotes {
     ) -> io::Result<VoteThread> {
         let HealthVotes { shared, handle } = self;
         let (clock, woken) = (dependencies.clock, shared.woken());
-        let (boot, on_change) = (
-            handle.status().incarnation.boot,
-            Arc::clone(&dependencies.on_change),
-        );
+        let boot = handle.status().incarnation.boot;
+        let on_change = Arc::clone(&dependencies.on_change);
         let mut voter = Voter::new(shared.clone(), boot, Arc::clone(checks), on_change);
         // Decide whose results count before the first check runs.
         voter.set_verdicts(&handle, clock.now());

@@ -174,10 +174,8 @@ fn update(sessions: &Sessions, cx: &mut Context, number: u32) {
     if records.is_empty() && published == correct {
         return;
     }
-    let (list, key) = (
-        &cx.shared.lasting,
-        (cx.index as u64) << 32 | u64::from(number),
-    );
+    let list = &cx.shared.lasting;
+    let key = (cx.index as u64) << 32 | u64::from(number);
     records.extend(
         list.page(key)
             .iter()

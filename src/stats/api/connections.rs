@@ -35,10 +35,8 @@ use crate::stick_table::{AddressFilter, Cursor};
 pub(in crate::stats) fn connections(request: &Request<'_>) -> Result<Response, Response> {
     let (mut query, statistics) = (Query::parse(request.query)?, request.statistics);
     let (limit, after) = (query.limit()?, query.take("after", parse_cursor)?);
-    let (group, generation) = (
-        query.take("group", |it| request.statistics.group_id(it))?,
-        statistics.sources.proxy.in_force(),
-    );
+    let group = query.take("group", |it| request.statistics.group_id(it))?;
+    let generation = statistics.sources.proxy.in_force();
     let selection = Selection {
         address: query.take("ip", AddressFilter::parse)?,
         group: group.map(|id| generation.groups.stick_id_for(GroupId(id))),

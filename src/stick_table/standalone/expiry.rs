@@ -167,10 +167,8 @@ impl Table {
             let mut lists = Visits::ANSWERED.into_iter();
             lists.any(|visits| self.take_oldest((service, visits), now, expiration))
         };
-        let (giving_way, expirations) = (
-            services_to_evict_from(service, shares, settings.full),
-            self.expirations(),
-        );
+        let giving_way = services_to_evict_from(service, shares, settings.full);
+        let expirations = self.expirations();
         let mut concerned = giving_way
             .iter()
             .filter(|&&it| it != service)

@@ -336,11 +336,9 @@ impl Supervisor {
 
     fn make_plan(&self, run: &mut Run) -> Result<(), String> {
         self.await_reports(run)?;
-        let (generation, table, now) = (
-            self.proxy.in_force(),
-            self.mode.table_reader(),
-            self.clock.now(),
-        );
+        let generation = self.proxy.in_force();
+        let table = self.mode.table_reader();
+        let now = self.clock.now();
         let (mut clients, mut next) = (HashMap::<_, Vec<_>>::new(), Some(Cursor::START));
         while let Some(from) = next {
             let sticks;
@@ -425,11 +423,9 @@ impl Supervisor {
     /// Takes the next `count` moves out of the plan. Returns those that are still right, with the
     /// current state of their clients.
     fn next_moves(&self, run: &mut Run, count: usize) -> Vec<Move> {
-        let (generation, table, now) = (
-            self.proxy.in_force(),
-            self.mode.table_reader(),
-            self.clock.now(),
-        );
+        let generation = self.proxy.in_force();
+        let table = self.mode.table_reader();
+        let now = self.clock.now();
         let (groups, mut receives) = (&generation.groups, HashMap::new());
         let planned = run
             .plan

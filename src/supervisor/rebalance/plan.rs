@@ -209,10 +209,8 @@ impl Planner<'_> {
 
     /// Plans to move a client to the lightest of its takers, if its burden there is below `limit`.
     fn move_below(&mut self, limit: u128, client: Client, from: StickId, takers: usize) -> bool {
-        let (lightest, needed) = (
-            &mut self.takers[takers].lightest,
-            u64::from(client.connections),
-        );
+        let lightest = &mut self.takers[takers].lightest;
+        let needed = u64::from(client.connections);
         let to = loop {
             let Some(&Reverse((known, id))) = lightest.peek().filter(|it| it.0.0 < limit) else {
                 return false;
