@@ -35,7 +35,7 @@ const PAGE_OVERHEAD: usize = 64;
 #[derive(Default)]
 pub(super) struct Lists {
     /// The setting `reset_lost_after`. With `None`, the TCP connections of other nodes are never lost.
-    pub reset_after: Option<Duration>,
+    reset_after: Option<Duration>,
     own: OwnAddresses,
     /// Whether `own` has been read. The addresses of the first reading have not newly arrived.
     knows_own: bool,
@@ -139,6 +139,12 @@ impl Lists {
         self.arrivals.values().any(|it| !it.is_udp_done)
     }
 
+    /// Returns whether a peer has fallen silent while it had sessions.
+    pub fn has_dead_peer(&self, now: Millis) -> bool {
+        let mut peers = self.peers.values();
+        peers.any(|it| it.updated + DEAD_AFTER <= now && !it.pages.is_empty())
+    }
+
     /// Returns whether this host has `address`, and no peer has reported it since its sessions were lost.
     pub fn is_only_here(&self, address: IpAddr) -> bool {
         self.own.has(address)
@@ -146,6 +152,19 @@ impl Lists {
                 .peers
                 .values()
                 .any(|it| it.addresses.contains(&address))
+    }
+
+    /// Sets `reset_lost_after`. A change also applies to addresses that have already waited for longer.
+    pub fn set_reset_after(&mut self, wait: Option<Duration>, now: Millis) {
+        if std::mem::replace(&mut self.reset_after, wait) != wait {
+            self.renew_arrivals(now);
+        }
+    }
+
+    fn renew_arrivals(&mut self, now: Millis) {
+        for arrival in self.arrivals.values_mut() {
+            arrival.until = now + NEW_FOR;
+        }
     }
 
     pub fn set_own(&mut self, own: OwnAddresses, now: Millis) {
@@ -255,34 +274,23 @@ impl Lists {
     }
 
     /// Notes that the sessions at `addresses` have arrived alive. The TCP connections of the previous
-    /// process are lost all the same, if their last holder has left before it could reset them.
+    /// process and of dead peers are lost all the same, if the last holder has left before it could reset them.
     pub fn note_evacuated(&mut self, addresses: &[IpAddr], now: Millis) {
-        let own = self
-            .orphans
-            .extract_if(.., |it| it.owner == Owner::PreviousProcess)
-            .next();
-        self.forget(addresses);
-        for &ip in own
-            .iter()
-            .flat_map(|it| &it.addresses)
-            .filter(|ip| addresses.contains(ip))
-        {
-            self.arrivals.insert(
-                ip,
-                Arrival {
-                    is_udp_done: true,
-                    ..Arrival::at(now)
-                },
-            );
+        let alive = self
+            .peers
+            .values_mut()
+            .filter(|it| now < it.updated + DEAD_AFTER);
+        for list in alive.chain(&mut self.orphans) {
+            if list.owner != Owner::PreviousProcess {
+                list.addresses.retain(|ip| !addresses.contains(ip));
+            }
         }
-        self.orphans.extend(own);
-    }
-
-    /// Makes sure that no present list is used for `addresses`.
-    fn forget(&mut self, addresses: &[IpAddr]) {
-        self.arrivals.retain(|ip, _| !addresses.contains(ip));
-        for list in self.peers.values_mut().chain(&mut self.orphans) {
-            list.addresses.retain(|ip| !addresses.contains(ip));
+        for &ip in addresses {
+            self.arrivals.remove(&ip);
+            if self.lists_with(ip).next().is_some() {
+                let arrival = self.arrivals.entry(ip).or_insert(Arrival::at(now));
+                arrival.is_udp_done = true;
+            }
         }
     }
 
@@ -297,9 +305,7 @@ impl Lists {
                 .values()
                 .any(|it| it.is_moving && now < it.updated + DEAD_AFTER)
         {
-            self.arrivals
-                .values_mut()
-                .for_each(|it| it.until = now + NEW_FOR);
+            self.renew_arrivals(now);
             return Vec::new();
         }
         let mut losses = Vec::new();
@@ -325,7 +331,9 @@ impl Lists {
             }
             if is_free(DEAD_AFTER) && self.reset_after.is_some_and(|it| arrival.at + it <= now) {
                 losses.extend(self.lists_with(address).map(|it| loss(it, Protocol::Tcp)));
-                self.forget(&[address]);
+                for list in self.peers.values_mut().chain(&mut self.orphans) {
+                    list.addresses.remove(&address);
+                }
                 continue;
             }
             // The previous process cannot come back, so its connections need no wait.

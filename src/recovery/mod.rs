@@ -152,11 +152,15 @@ impl Recovery {
         }
     }
 
-    /// Removes the saved lists, because all sessions have ended.
+    /// Removes the saved lists, because all sessions have ended. A dead peer's list stays for the next start,
+    /// because its resets may still be due.
     pub fn stop(&self) {
         self.hand_over();
-        // Ignore the result: resets for connections that have ended do no harm.
-        let _ = self.paths.each_ref().map(std::fs::remove_file);
+        // Ignore the results: resets for connections that have ended do no harm.
+        let _ = std::fs::remove_file(&self.paths[0]);
+        if !self.lists.locked().has_dead_peer(self.clock.now()) {
+            let _ = std::fs::remove_file(&self.paths[1]);
+        }
     }
 
     fn runs(&self) -> bool {
@@ -213,7 +217,8 @@ impl Recovery {
     }
 
     fn step(&self) {
-        self.lists.locked().reset_after = self.proxy.in_force().config.reset_lost_after.0;
+        let wait = self.proxy.in_force().config.reset_lost_after.0;
+        self.lists.locked().set_reset_after(wait, self.clock.now());
         let losses = self
             .lists
             .locked()

@@ -129,6 +129,10 @@ impl Scene {
     fn boot(&mut self, node: usize) {
         let host = new_host(&self.switch, node);
         (self.prepare)(&host);
+        self.start(node, host);
+    }
+
+    fn start(&mut self, node: usize, host: Host) {
         let mut wrapper = WITH_ITS_PARENT.to_vec();
         if !self.file.contains("movable") && !self.file.contains("transparent") {
             wrapper.insert(1, "--bounding-set=-net_admin,-net_raw,-sys_admin");

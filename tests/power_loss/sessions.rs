@@ -143,6 +143,25 @@ fn after_both_nodes_have_lost_power_the_former_standby_mends_both_sides() {
 #[test]
 #[ignore = "takes long, needs root"]
 fn an_upgrade_during_the_wait_does_not_cancel_the_resets() {
+    expect_resets_despite(|scene| {
+        scene.proxy(2).upgrade();
+    });
+}
+
+#[test]
+#[ignore = "takes long, needs root"]
+fn a_restart_during_the_wait_does_not_cancel_the_resets() {
+    expect_resets_despite(|scene| {
+        let (mut proxy, host) = scene.nodes[1].take().unwrap();
+        change_addresses(&host, "delete", VIRTUAL); // as keepalived does during a stop
+        proxy.stop();
+        scene.start(2, host);
+        scene.give_virtual_ips(2);
+    });
+}
+
+/// Lets `event` happen while node 2 waits to reset the connections of node 1.
+fn expect_resets_despite(event: fn(&mut Scene)) {
     let mut scene = Scene::new(&[&PAIR.replace("lost_after = 0", "lost_after = 5"), MOVABLE]);
     scene.boot_pair();
     let sessions = scene.open(4, VIRTUAL);
@@ -155,7 +174,7 @@ fn an_upgrade_during_the_wait_does_not_cancel_the_resets() {
             .text
             .contains("rendezvous hash")
     });
-    scene.proxy(2).upgrade();
+    event(&mut scene);
     expect_resets(&sessions.clients);
     expect_resets(&sessions.servers);
 }

@@ -239,3 +239,22 @@ fn a_quick_evacuation_back_leaves_the_resets_to_the_restarted_node() {
     scene.lists.note_evacuated(&[VIRTUAL], scene.now);
     assert_eq!([0, 15_000].map(|ms| scene.lost_after(ms)), [2, 0]);
 }
+
+#[test]
+fn an_evacuation_during_the_wait_leaves_the_resets_to_the_third_node() {
+    let mut scene = Scene::patient();
+    scene.now.0 += 3_000;
+    scene.hear(&update(2, &[VIRTUAL]), 5);
+    scene.hold(&[VIRTUAL]);
+    scene.lists.note_evacuated(&[VIRTUAL], scene.now);
+    assert_eq!([0, 15_000].map(|ms| scene.lost_after(ms)), [0, 1]);
+}
+
+#[test]
+fn a_shorter_wait_applies_to_an_address_that_has_waited_for_longer() {
+    let mut scene = Scene::patient();
+    scene.hold(&[VIRTUAL]);
+    assert_eq!(scene.lost_after(13_000), 0);
+    scene.lists.set_reset_after(Some(Duration::ZERO), scene.now);
+    assert_eq!(scene.lost_after(0), 1);
+}
