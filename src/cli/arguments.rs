@@ -276,7 +276,7 @@ Examples:
     },
     /// Even out the load: give each group that takes new clients its share by weight
     ///
-    /// Moves as few clients as possible, starting with those that have been idle longest. Groups that an operator
+    /// Moves the clients first that have been idle longest. Groups that an operator
     /// or the file has drained give up their clients. Groups that fail a health check keep theirs.
     #[command(after_help = "\
 Examples:

@@ -3,8 +3,7 @@
 use std::collections::{BTreeMap, HashMap};
 
 use super::addresses::{TargetAddr, canonical, plain_name};
-use super::choices::HttpMethod;
-use super::choices::{FallAction, Protocol, ProxyHeader};
+use super::choices::{FallAction, HttpMethod, Protocol, ProxyHeader};
 use super::client_key::{ClientKey, ClientPattern};
 use super::group_settings::{GroupSettings, Origin};
 use super::healthchecks::{HealthCheck, KindOfCheck, TlsCheck};

@@ -22,13 +22,12 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use log::{Log, Metadata, Record};
 
+use crate::util::threads;
 pub(crate) use change::change_filter;
 use filter::Filter;
 pub use filter::FilterError;
 use line::Shape;
 use queue::Queue;
-
-use crate::util::threads;
 pub use queue::lines_lost;
 pub use rate_limit::RateLimit;
 

@@ -211,7 +211,8 @@ impl Connection {
         if let Err(error) = sent {
             self.warned.call_once(|| {
                 log::warn!(
-                    "cannot notify the service manager at {}: {error}; further failures are not logged", self.socket.shown.display()
+                    "cannot notify the service manager at {}: {error}; further failures are not logged",
+                    self.socket.shown.display()
                 );
             });
         }
