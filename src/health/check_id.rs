@@ -57,6 +57,13 @@ pub struct CheckKey {
     pub check: CheckId,
 }
 
+impl CheckKey {
+    /// Returns the key of another check of the same group.
+    pub(super) fn with(self, check: CheckId) -> CheckKey {
+        CheckKey { check, ..self }
+    }
+}
+
 /// A hash of the settings that decide what a check sends and expects. Checks that differ only in
 /// `rise`, `fall`, `interval`, `timeout` or `fall_action` have the same `ProbeId`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

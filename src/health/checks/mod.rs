@@ -90,10 +90,11 @@ impl ClusterIds {
             .unwrap_or(StickId::same_as(group))
     }
 
+    /// Returns the key under which this node votes on the check, and finds its verdict.
     pub fn key(&self, group: GroupId, check: &Check) -> CheckKey {
         CheckKey {
             group: self.of(group),
-            check: check.id,
+            check: check.former_id.unwrap_or(check.id),
         }
     }
 }
@@ -120,6 +121,10 @@ struct CheckedGroup {
 #[derive(Debug)]
 pub(crate) struct Check {
     pub id: CheckId,
+    /// The id that the check had before a reload changed it. This node votes under that id until
+    /// the other nodes have the change too. Otherwise each version of the check would have fewer
+    /// voters, and one node with a broken link could take a healthy server out.
+    former_id: Option<CheckId>,
     pub definition: Arc<HealthCheck>,
     /// The state that decides the group's status: the state that the cluster has agreed on, or else
     /// this node's own state of the check.
@@ -284,10 +289,16 @@ impl Checks {
     pub fn states(&self) -> BTreeMap<CheckKey, CheckState> {
         let groups = self.groups.iter();
         let checks = groups.flat_map(|(&id, group)| group.checks.iter().map(move |it| (id, it)));
-        checks
-            .filter(|(_, check)| !check.lacks_program())
-            .map(|(group, check)| (self.cluster_ids.key(group, check), check.state()))
-            .collect()
+        let mut states = BTreeMap::new();
+        for (group, check) in checks.filter(|(_, check)| !check.lacks_program()) {
+            let key = self.cluster_ids.key(group, check);
+            if check.former_id.is_some() {
+                // Make the vote under the new id start from the present verdict.
+                states.insert(key.with(check.id), check.verdict);
+            }
+            states.insert(key, check.state());
+        }
+        states
     }
 
     /// Returns each group that is Draining or Disabled because of its health checks, or because DNS

@@ -33,9 +33,15 @@ impl Checks {
         for (&id, planned) in &plan.groups {
             let before = before.get(&planned.stick_id);
             let before = before.map_or(&[][..], |group| &group.checks);
-            let checks = planned.checks.iter().map(|check| {
+            let checks = planned.checks.iter().enumerate().map(|(at, check)| {
                 let previous = find_previous(check, before, &planned.checks);
-                next.new_check(check, previous)
+                let old = previous
+                    .or_else(|| before.get(at).filter(|it| is_replaced(it, &planned.checks)));
+                let former_id = old.map(|it| it.former_id.unwrap_or(it.id));
+                Check {
+                    former_id: former_id.filter(|id| planned.checks.iter().all(|it| it.id != *id)),
+                    ..next.new_check(check, previous)
+                }
             });
             let group = CheckedGroup {
                 stick_id: planned.stick_id,
@@ -70,6 +76,7 @@ impl Checks {
             .filter(|it| is_same_server || *it == Watch::Fallen);
         Check {
             id: planned.id,
+            former_id: None,
             definition: Arc::clone(&planned.definition),
             verdict,
             votes,
@@ -218,6 +225,13 @@ fn find_previous<'a>(
         let mut gone = before.iter().filter(is_gone);
         gone.find(|old| ProbeId::of(&old.definition) == probe)
     })
+}
+
+/// Returns whether a new check in the place of `old` continues its vote, although it sends or expects
+/// something else. The new check does not inherit a failure, because it may be the remedy.
+fn is_replaced(old: &Check, planned: &[PlannedCheck]) -> bool {
+    let mut probes = planned.iter().map(|it| ProbeId::of(&it.definition));
+    old.verdict == CheckState::Passing && probes.all(|it| it != ProbeId::of(&old.definition))
 }
 
 fn target_in<'a>(check: Option<&'a Check>, target: &TargetAddr) -> Option<&'a CheckedTarget> {

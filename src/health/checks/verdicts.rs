@@ -15,6 +15,10 @@ impl Checks {
         for (&id, group) in &mut self.groups {
             let mut has_news = false;
             for check in &mut group.checks {
+                let former = self.cluster_ids.key(id, check);
+                if !votes.awaits_change(former, former.with(check.id)) {
+                    check.former_id = None;
+                }
                 let key = self.cluster_ids.key(id, check);
                 let (own, voted) = (check.state(), votes.verdict(key));
                 // A result that replaces the votes may spread to all nodes, so it must not harm

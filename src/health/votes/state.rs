@@ -80,6 +80,12 @@ impl VoteState {
         })
     }
 
+    /// Returns whether a live node has the check `old`, but not the check `new`.
+    pub(in crate::health) fn awaits_change(&self, old: CheckKey, new: CheckKey) -> bool {
+        let mut live = self.alive.iter().filter_map(|node| self.reports.get(node));
+        live.any(|it| it.checks.contains_key(&old) && !it.checks.contains_key(&new))
+    }
+
     /// Formats the health-check votes that count for this check, for messages. An example is
     /// `failing on 02:…:01, 02:…:02; passing on 02:…:03`.
     pub fn summary(&self, key: CheckKey) -> String {

@@ -184,6 +184,51 @@ fn a_reload_keeps_verdicts_and_reports_new_checks() {
     cluster.wait_for_status(Status::Draining);
 }
 
+/// Changes a node's only check by a reload, and waits until both nodes of the pair follow votes
+/// on that many versions of the check.
+fn change_check(cluster: &mut Cluster, number: usize, keys: &str, versions: usize) {
+    cluster.nodes[number].has_check = false;
+    let check = "[[groups.1.healthchecks]]\nrise = 1\ninterval = 0.1\ntimeout = 0.1";
+    cluster.reload(number, &format!("{check}\n{keys}"));
+    eventually("both nodes know the change", || {
+        (0..2).all(|it| cluster.votes(it).verdicts.len() == versions && cluster.is_up_to_date(it))
+    });
+}
+
+#[test]
+fn a_rolling_change_of_a_check_gives_no_node_of_a_pair_the_majority() {
+    for keys in ["fall = 2", "fall = 1\nsteps = [{ send = 'a' }]"] {
+        for order in [[0, 1], [1, 0]] {
+            let mut cluster = Cluster::start(2);
+            cluster.set_server_up(0, false);
+            cluster.wait_for_vote(0, Failing);
+            for (number, versions) in order.into_iter().zip([2, 1]) {
+                change_check(&mut cluster, number, keys, versions);
+                cluster.wait_for_vote(0, Failing);
+            }
+            let has_fallen = (0..2).any(|it| cluster.has_change(it, "by vote"));
+            assert!(!has_fallen, "{keys}, in the order {order:?}");
+            cluster.wait_for_status(Status::Up);
+            cluster.set_server_up(1, false);
+            cluster.wait_for_status(Status::Draining);
+        }
+    }
+}
+
+#[test]
+fn a_server_falls_and_rises_while_the_nodes_have_two_versions_of_its_check() {
+    let mut cluster = Cluster::start(2);
+    change_check(&mut cluster, 0, "fall = 2", 2);
+    for status in [Status::Draining, Status::Up, Status::Draining] {
+        (0..2).for_each(|it| cluster.set_server_up(it, status == Status::Up));
+        cluster.wait_for_status(status);
+    }
+    cluster.nodes.iter().for_each(|it| it.clear_changes());
+    change_check(&mut cluster, 1, "fall = 2", 1);
+    assert!(!(0..2).any(|it| cluster.has_change(it, "passing by vote")));
+    cluster.wait_for_status(Status::Draining);
+}
+
 #[test]
 fn a_cluster_of_one_decides_alone() {
     let mut cluster = Cluster::start(1);
