@@ -87,6 +87,7 @@ pub fn after_trouble(seed: u64, nodes: usize, trouble: Trouble) -> World {
         (_, false) => (200, 0),
     };
     check_waits(&mut world, free_ms, allowed_ms);
+    world.history.checks_only_open_connections = is_cut_off;
     check_servers(&mut world, |key| key < KNOWN || !is_cut_off);
     world
 }
