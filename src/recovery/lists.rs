@@ -113,6 +113,10 @@ impl Arrival {
 }
 
 impl List {
+    fn is_dead(&self, now: Millis) -> bool {
+        self.updated + DEAD_AFTER <= now
+    }
+
     fn replace_page(&mut self, number: u64, page: Page) {
         self.bytes -= self
             .pages
@@ -139,10 +143,13 @@ impl Lists {
         self.arrivals.values().any(|it| !it.is_udp_done)
     }
 
-    /// Returns whether a peer has fallen silent while it had sessions.
+    /// Returns whether a peer has fallen silent while it had sessions, even before this process started.
     pub fn has_dead_peer(&self, now: Millis) -> bool {
         let mut peers = self.peers.values();
-        peers.any(|it| it.updated + DEAD_AFTER <= now && !it.pages.is_empty())
+        peers.any(|it| it.is_dead(now) && !it.pages.is_empty())
+            || self
+                .waiting_orphans()
+                .any(|it| it.owner == Owner::SavedPeer)
     }
 
     /// Returns whether this host has `address`, and no peer has reported it since its sessions were lost.
@@ -213,13 +220,20 @@ impl Lists {
 
     /// Returns the pages of the peers that have recently sent an update, and those that await their resets.
     pub fn pages_of_peers(&self, now: Millis) -> Vec<Page> {
-        let waits = |it: &&List| it.addresses.iter().any(|ip| self.arrivals.contains_key(ip));
         let peers = self
             .peers
             .values()
-            .filter(|it| now < it.updated + NEW_FOR || waits(it));
-        let lists = peers.chain(self.orphans.iter().filter(waits));
+            .filter(|it| now < it.updated + NEW_FOR || self.awaits_resets(it));
+        let lists = peers.chain(self.waiting_orphans());
         lists.flat_map(|it| it.pages.values().cloned()).collect()
+    }
+
+    fn awaits_resets(&self, list: &List) -> bool {
+        self.arrivals.keys().any(|ip| list.addresses.contains(ip))
+    }
+
+    fn waiting_orphans(&self) -> impl Iterator<Item = &List> {
+        self.orphans.iter().filter(|it| self.awaits_resets(it))
     }
 
     /// Applies a peer's update. Each `link` begins with the whole list, and has a higher number than earlier
@@ -235,10 +249,7 @@ impl Lists {
         // An address that this peer has makes the lists of its former owners obsolete, once the peer
         // has had the time to reset their connections.
         let has_reset = gained_at + self.reset_after.unwrap_or_default() <= now;
-        let dead = self
-            .peers
-            .values_mut()
-            .filter(|it| it.updated + DEAD_AFTER <= now);
+        let dead = self.peers.values_mut().filter(|it| it.is_dead(now));
         for other in dead.chain(&mut self.orphans) {
             if has_reset || other.owner == Owner::Peer(node) {
                 other.addresses.retain(|it| !update.addresses.contains(it));
@@ -276,10 +287,7 @@ impl Lists {
     /// Notes that the sessions at `addresses` have arrived alive. The TCP connections of the previous
     /// process and of dead peers are lost all the same, if the last holder has left before it could reset them.
     pub fn note_evacuated(&mut self, addresses: &[IpAddr], now: Millis) {
-        let alive = self
-            .peers
-            .values_mut()
-            .filter(|it| now < it.updated + DEAD_AFTER);
+        let alive = self.peers.values_mut().filter(|it| !it.is_dead(now));
         for list in alive.chain(&mut self.orphans) {
             if list.owner != Owner::PreviousProcess {
                 list.addresses.retain(|ip| !addresses.contains(ip));
@@ -303,7 +311,7 @@ impl Lists {
             || self
                 .peers
                 .values()
-                .any(|it| it.is_moving && now < it.updated + DEAD_AFTER)
+                .any(|it| it.is_moving && !it.is_dead(now))
         {
             self.renew_arrivals(now);
             return Vec::new();
