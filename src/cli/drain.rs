@@ -136,7 +136,7 @@ fn remedy(group: &str, left: &Remaining) -> Option<String> {
     }
     if left.sticks > 0 {
         let remedy = "  clients stay as long as they keep returning; `tcpffee sticks rebalance` moves \
-                      the idle ones, and with `--idle 0 --close` the others too";
+                      the idle ones; `--close` also cuts connections, of other groups too";
         return Some(remedy.to_owned());
     }
     let group = shell_word(group);
