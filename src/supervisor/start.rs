@@ -202,15 +202,19 @@ impl Supervisor {
         Ok(supervisor)
     }
 
-    /// Waits up to `REJOIN_POLL` for this node to be able to serve clients, and returns whether it
-    /// is. Also lets the groups take new ids from the cluster. The last node to be upgraded cannot
-    /// serve without that step.
-    fn has_rejoined(&mut self) -> bool {
+    /// Lets the groups take new ids from the cluster while the main loop does not run yet. The last
+    /// node to be upgraded cannot serve without that step.
+    fn keep_up_with_cluster(&mut self) {
         self.watched.alive();
         let due = self.mode.cluster().map(|it| it.link().due());
         if due.is_some_and(|due| due.try_recv().is_ok()) {
             self.follow_cluster();
         }
+    }
+
+    /// Waits up to `REJOIN_POLL` for this node to be able to serve clients, and returns whether it is.
+    fn has_rejoined(&mut self) -> bool {
+        self.keep_up_with_cluster();
         let cluster = self.mode.cluster();
         cluster.is_none_or(|cluster| cluster.await_leases(REJOIN_POLL))
     }
@@ -222,7 +226,7 @@ impl Supervisor {
             let cluster = self.mode.cluster();
             let is_reuniting = cluster.is_some_and(cluster::Cluster::is_reuniting);
             if is_reuniting {
-                self.has_rejoined();
+                self.keep_up_with_cluster();
             }
             !is_reuniting
         });
