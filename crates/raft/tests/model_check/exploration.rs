@@ -21,8 +21,6 @@ pub struct Exploration {
     pub goals: &'static [Goal],
     /// The number of steps.
     pub depth: usize,
-    /// The number of steps in a long run.
-    pub long_depth: usize,
 }
 
 /// A start state. Real steps lead to it.

@@ -3,8 +3,8 @@
 //!
 //! Each test is one exploration (see `exploration`), breadth first and with one thread, so that the
 //! depth is exact. The network keeps every message, and can deliver it at any time. This includes
-//! loss, repetition and reordering. `MODEL_DEPTH=+n` adds `n` steps, and `LONG_TESTS=1` uses the
-//! depth for long runs.
+//! loss, repetition and reordering. `MODEL_DEPTH=+n` adds `n` steps. With more than 3, some
+//! explorations need many gigabytes.
 
 mod cluster;
 mod exploration;
@@ -45,7 +45,6 @@ fn two_candidates_in_a_new_cluster_with_a_crash() {
         },
         goals: &[Goal::Leader],
         depth: 12,
-        long_depth: 15,
     });
 }
 
@@ -63,7 +62,6 @@ fn commands_under_one_leader() {
         },
         goals: &[Goal::AppliedTwice],
         depth: 11,
-        long_depth: 16,
     });
 }
 
@@ -82,7 +80,6 @@ fn a_leader_replaced_between_two_commands() {
         },
         goals: &[Goal::OldLeader, Goal::ChangeAfterCommit],
         depth: 10,
-        long_depth: 15,
     });
 }
 
@@ -101,7 +98,6 @@ fn logs_that_differ_at_one_index() {
         },
         goals: &[Goal::Overwritten],
         depth: 11,
-        long_depth: 15,
     });
 }
 
@@ -118,7 +114,6 @@ fn a_command_of_an_earlier_term_on_a_majority() {
         },
         goals: &[Goal::CommittedLater, Goal::Overwritten],
         depth: 13,
-        long_depth: 20,
     });
 }
 
@@ -137,7 +132,6 @@ fn leadership_transfer_with_heartbeats() {
         },
         goals: &[Goal::OldLeader],
         depth: 11,
-        long_depth: 16,
     });
 }
 
@@ -157,7 +151,6 @@ fn a_disk_that_lies_is_detected() {
         },
         goals: &[],
         depth: 14,
-        long_depth: 14,
     };
     let found = exploration
         .checker()
@@ -179,7 +172,6 @@ fn explore(exploration: &Exploration) {
     static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
     let depth = match std::env::var("MODEL_DEPTH") {
         Ok(more) => exploration.depth + more.parse::<usize>().expect("MODEL_DEPTH is a number"),
-        Err(_) if std::env::var_os("LONG_TESTS").is_some() => exploration.long_depth,
         Err(_) => exploration.depth,
     };
     let _turn = (depth > exploration.depth).then(|| ONE_AT_A_TIME.lock());
