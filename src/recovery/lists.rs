@@ -143,13 +143,10 @@ impl Lists {
         self.arrivals.values().any(|it| !it.is_udp_done)
     }
 
-    /// Returns whether a peer has fallen silent while it had sessions, even before this process started.
+    /// Returns whether a peer has fallen silent while it had sessions.
     pub fn has_dead_peer(&self, now: Millis) -> bool {
         let mut peers = self.peers.values();
         peers.any(|it| it.is_dead(now) && !it.pages.is_empty())
-            || self
-                .waiting_orphans()
-                .any(|it| it.owner == Owner::SavedPeer)
     }
 
     /// Returns whether this host has `address`, and no peer has reported it since its sessions were lost.
@@ -220,20 +217,13 @@ impl Lists {
 
     /// Returns the pages of the peers that have recently sent an update, and those that await their resets.
     pub fn pages_of_peers(&self, now: Millis) -> Vec<Page> {
+        let waits = |it: &&List| it.addresses.iter().any(|ip| self.arrivals.contains_key(ip));
         let peers = self
             .peers
             .values()
-            .filter(|it| now < it.updated + NEW_FOR || self.awaits_resets(it));
-        let lists = peers.chain(self.waiting_orphans());
+            .filter(|it| now < it.updated + NEW_FOR || waits(it));
+        let lists = peers.chain(self.orphans.iter().filter(waits));
         lists.flat_map(|it| it.pages.values().cloned()).collect()
-    }
-
-    fn awaits_resets(&self, list: &List) -> bool {
-        self.arrivals.keys().any(|ip| list.addresses.contains(ip))
-    }
-
-    fn waiting_orphans(&self) -> impl Iterator<Item = &List> {
-        self.orphans.iter().filter(|it| self.awaits_resets(it))
     }
 
     /// Applies a peer's update. Each `link` begins with the whole list, and has a higher number than earlier

@@ -258,16 +258,3 @@ fn a_shorter_wait_applies_to_an_address_that_has_waited_for_longer() {
     scene.lists.set_reset_after(Some(Duration::ZERO), scene.now);
     assert_eq!(scene.lost_after(0), 1);
 }
-
-#[test]
-fn a_saved_peer_counts_as_dead_until_its_connections_are_reset() {
-    let mut scene = Scene::patient();
-    scene.lists.peers.clear();
-    scene.hold(&[VIRTUAL]);
-    let lists = &mut scene.lists;
-    lists.add_saved(Owner::SavedPeer, pages(1), Duration::ZERO, scene.now);
-    for (ms, lost) in [(5_000, 0), (10_000, 1)] {
-        assert_eq!(scene.lost_after(ms), lost);
-        assert_eq!(scene.lists.has_dead_peer(scene.now), lost == 0);
-    }
-}
