@@ -4,9 +4,9 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use crate::config::TargetAddr;
+use crate::config::{HealthCheck, TargetAddr};
 use crate::groups::{FirstCheck, StickId};
-use crate::health::check_id::ProbeId;
+use crate::health::check_id::{CheckId, ProbeId};
 use crate::health::plan::{Plan, PlannedCheck, PlannedTarget};
 use crate::health::probe::Probe;
 use crate::health::save::SavedState;
@@ -33,13 +33,10 @@ impl Checks {
         for (&id, planned) in &plan.groups {
             let before = before.get(&planned.stick_id);
             let before = before.map_or(&[][..], |group| &group.checks);
-            let checks = planned.checks.iter().enumerate().map(|(at, check)| {
+            let checks = planned.checks.iter().map(|check| {
                 let previous = find_previous(check, before, &planned.checks);
-                let old = previous
-                    .or_else(|| before.get(at).filter(|it| is_replaced(it, &planned.checks)));
-                let former_id = old.map(|it| it.former_id.unwrap_or(it.id));
                 Check {
-                    former_id: former_id.filter(|id| planned.checks.iter().all(|it| it.id != *id)),
+                    former_id: former_id(check, before, &planned.checks),
                     ..next.new_check(check, previous)
                 }
             });
@@ -227,11 +224,17 @@ fn find_previous<'a>(
     })
 }
 
-/// Returns whether a new check in the place of `old` continues its vote, although it sends or expects
-/// something else. The new check does not inherit a failure, because it may be the remedy.
-fn is_replaced(old: &Check, planned: &[PlannedCheck]) -> bool {
-    let mut probes = planned.iter().map(|it| ProbeId::of(&it.definition));
-    old.verdict == CheckState::Passing && probes.all(|it| it != ProbeId::of(&old.definition))
+/// Returns the id of the earlier version of `check` whose vote it continues. Only a version that
+/// differs in thresholds or times qualifies: any other version may fail for another reason, or
+/// have another effect on clients.
+fn former_id(check: &PlannedCheck, before: &[Check], planned: &[PlannedCheck]) -> Option<CheckId> {
+    let is_gone = |id: &CheckId| planned.iter().all(|it| it.id != *id);
+    let kind = |it: &HealthCheck| (ProbeId::of(it), it.fall_action, it.rises_manually());
+    let old = before.iter().find(|old| old.id == check.id).or_else(|| {
+        let mut gone = before.iter().filter(|old| is_gone(&old.id));
+        gone.find(|old| kind(&old.definition) == kind(&check.definition))
+    })?;
+    old.former_id.or(Some(old.id)).filter(is_gone)
 }
 
 fn target_in<'a>(check: Option<&'a Check>, target: &TargetAddr) -> Option<&'a CheckedTarget> {

@@ -197,21 +197,33 @@ fn change_check(cluster: &mut Cluster, number: usize, keys: &str, versions: usiz
 
 #[test]
 fn a_rolling_change_of_a_check_gives_no_node_of_a_pair_the_majority() {
-    for keys in ["fall = 2", "fall = 1\nsteps = [{ send = 'a' }]"] {
-        for order in [[0, 1], [1, 0]] {
-            let mut cluster = Cluster::start(2);
-            cluster.set_server_up(0, false);
+    for order in [[0, 1], [1, 0]] {
+        let mut cluster = Cluster::start(2);
+        cluster.set_server_up(0, false);
+        cluster.wait_for_vote(0, Failing);
+        for (number, versions) in order.into_iter().zip([2, 1]) {
+            change_check(&mut cluster, number, "fall = 2", versions);
             cluster.wait_for_vote(0, Failing);
-            for (number, versions) in order.into_iter().zip([2, 1]) {
-                change_check(&mut cluster, number, keys, versions);
-                cluster.wait_for_vote(0, Failing);
-            }
-            let has_fallen = (0..2).any(|it| cluster.has_change(it, "by vote"));
-            assert!(!has_fallen, "{keys}, in the order {order:?}");
-            cluster.wait_for_status(Status::Up);
-            cluster.set_server_up(1, false);
-            cluster.wait_for_status(Status::Draining);
         }
+        let has_fallen = (0..2).any(|it| cluster.has_change(it, "by vote"));
+        assert!(!has_fallen, "in the order {order:?}");
+        cluster.wait_for_status(Status::Up);
+        cluster.set_server_up(1, false);
+        cluster.wait_for_status(Status::Draining);
+    }
+}
+
+#[test]
+fn a_check_with_another_request_or_effect_has_its_own_vote() {
+    for (keys, status) in [
+        ("fall = 1\nport = 9481", Status::Draining),
+        ("fall = 1\nfall_action = 'Disabled'", Status::Disabled),
+    ] {
+        let mut cluster = Cluster::start(2);
+        change_check(&mut cluster, 0, keys, 2);
+        cluster.set_server_up(0, false);
+        eventually("the new check fails", || cluster.status(0) == status);
+        assert_eq!(cluster.status(1), Status::Up);
     }
 }
 
