@@ -39,7 +39,7 @@ use std::ops::Range;
 use world::World;
 
 /// The default number of seeds for each kind of simulated cluster. `.ci/long` uses an optimised
-/// build, and runs 2,000.
+/// build, and runs more.
 const SEEDS: u64 = 6;
 
 /// Returns the range of seeds to run. `STICK_SEED=n` selects only seed n. `STICK_SEEDS=n` sets the

@@ -63,16 +63,16 @@ fn the_simulation_finds_every_mutation() {
 #[test]
 #[ignore = "takes long"]
 fn every_mutation_shows_in_a_tenth_of_its_worlds() {
-    // Fewer seeds than a block say little about a share. More than 300 would take long and hardly change it.
-    let seeds = || (seeds().start..).take(seeds().count().clamp(BLOCK as usize, 300));
-    let share = |fault| {
+    let seeds = || (seeds().start..).take(BLOCK as usize);
+    let share = move |fault| {
         mutation::set(Some(fault));
         let found = seeds().filter(|&seed| !world_for(fault, seed).history.violations().is_empty());
         let (found, all) = (found.count(), seeds().count());
-        mutation::set(None);
         println!("{fault:?}: {found} of {all}");
         (fault, 100 * found / all)
     };
-    let percents = Mutation::IN_RANDOM_WORLDS.map(share);
+    let percents = Mutation::IN_RANDOM_WORLDS
+        .map(|fault| std::thread::spawn(move || share(fault)))
+        .map(|thread| thread.join().expect("no panic"));
     assert!(percents.iter().all(|(_, it)| *it >= 10), "{percents:?}");
 }
