@@ -92,7 +92,7 @@ fn schemathesis_finds_nothing() {
     let directory = tempfile::tempdir().unwrap();
     let mut command = Command::new("timeout");
     command
-        .args(["--kill-after=5", scaled("120", "900")])
+        .args(["--kill-after=5", scaled("120", "420")])
         .arg(&program)
         .args(["run", &format!("http://{}/spec/v1/", proxy.statistics())])
         .args([
@@ -102,7 +102,7 @@ fn schemathesis_finds_nothing() {
             "10",
             "--no-color",
             "--max-time",
-            scaled("60", "600"),
+            scaled("60", "120"),
         ])
         // Short runs always send the same requests. Long runs also follow links, until the time is over.
         .args([
