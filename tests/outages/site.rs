@@ -6,6 +6,7 @@ use std::os::fd::AsFd;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
+use std::thread;
 
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 use rustix::thread::move_into_link_name_space;
@@ -65,6 +66,19 @@ impl Machine {
         self.kill();
         let place = self.place.clone();
         self.programs = self.host.run(move || start(&place));
+        self.reap_daemons();
+    }
+
+    /// Collects each daemon of this host when it ends, as init would. The tests adopt orphans, and Patroni
+    /// never finishes a demotion while its PostgreSQL is a zombie.
+    fn reap_daemons(&self) {
+        let is_program = |pid: &Pid| {
+            let pid = pid.as_raw_pid().cast_unsigned();
+            self.programs.iter().any(|it| it.pid() == pid)
+        };
+        for pid in self.processes().filter(|it| !is_program(it)) {
+            thread::spawn(move || waitpid(Some(pid), WaitOptions::empty()));
+        }
     }
 
     /// Asks the program that serves the clients to end.
@@ -72,14 +86,18 @@ impl Machine {
         self.programs.pop();
     }
 
-    /// Signals all processes that were started on this host, and returns them.
-    pub fn signal(&self, signal: Signal) -> Vec<Pid> {
+    /// Returns all processes that were started on this host.
+    fn processes(&self) -> impl Iterator<Item = Pid> {
         let own = fs::read_link(self.host.namespace()).unwrap();
         let all = fs::read_dir("/proc").unwrap().flatten();
-        let here =
-            all.filter(|it| fs::read_link(it.path().join("ns/net")).is_ok_and(|it| it == own));
-        let pids = here.filter_map(|it| Pid::from_raw(it.file_name().to_str()?.parse().ok()?));
-        pids.filter(|&pid| kill_process(pid, signal).is_ok())
+        all.filter(move |it| fs::read_link(it.path().join("ns/net")).is_ok_and(|it| it == own))
+            .filter_map(|it| Pid::from_raw(it.file_name().to_str()?.parse().ok()?))
+    }
+
+    /// Signals all processes of this host, and returns them.
+    pub fn signal(&self, signal: Signal) -> Vec<Pid> {
+        self.processes()
+            .filter(|&pid| kill_process(pid, signal).is_ok())
             .collect()
     }
 
@@ -236,7 +254,7 @@ impl Site {
             .flat_map(|it| &it.proxy)
         {
             eventually("the node is healthy", || {
-                std::thread::sleep(std::time::Duration::from_millis(200)); // each look starts a process
+                thread::sleep(std::time::Duration::from_millis(200)); // each look starts a process
                 proxy.subcommand(&["status"]).code == 0
             });
         }
