@@ -131,9 +131,9 @@ impl Scene {
             );
             let six = "virtual_ipaddress_excluded {\nfd77::200/64\n}\nvirtual_ipaddress {";
             text = changed(&text, "virtual_ipaddress {", six);
-            // Raise the guide's timeouts under `.ci/debian-kernel`, where curl can need 2 s just to start.
+            // Under `.ci/debian-kernel`, curl needs 2 s of processor time just to start, and would run every second.
             if std::env::var_os("TESTS_EMULATED").is_some() {
-                text = changed(&text, "-m 1 ", "-m 20 ");
+                text = changed(&text, "/usr/bin/curl -fs -m 1", "/bin/busybox wget -qO-");
                 text = changed(&text, "timeout 2\n", "timeout 20\n");
             }
             if !has_script {
