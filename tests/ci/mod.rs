@@ -11,7 +11,7 @@ const SCRIPT: &str = r#"
 part_limit=${LIMIT:-$part_limit}
 part first SEEDS 10
 run_first() { stage first "$limit" true; }
-part second-part
+part second-part LEVEL 0
 run_second_part() { stage second "$limit" bash -c "${SECOND:-}"; stage last "$limit" true; }
 export RUNNER=$$
 run_parts "$@"
@@ -100,8 +100,21 @@ fn a_result_counts_only_for_its_commit_and_up_to_its_count() {
         repository.runs("touch change; bash .ci/long", &BOTH, 0);
     }
     repository.commit();
-    repository.runs("SECOND='touch meanwhile' bash .ci/long", &BOTH, 0);
+    repository.runs("SECOND='touch meanwhile' bash .ci/long", &BOTH, 1);
     repository.runs("rm meanwhile; bash .ci/long", &["second-part"], 0);
+    repository.runs("LEVEL=3 bash .ci/long", &["second-part"], 0);
+}
+
+#[test]
+#[ignore = "needs git"]
+fn an_older_pass_hides_no_part_that_failed_or_was_interrupted() {
+    let repository = Repository::new();
+    repository.runs("bash .ci/long", &BOTH, 0);
+    for (second, code) in [("touch found; false", 1), ("kill $RUNNER; sleep 60", 143)] {
+        let repeat = format!("SECOND='{second}' bash .ci/long second-part first");
+        repository.runs(&repeat, &["second-part"], code);
+        repository.runs("rm -f found; bash .ci/long", &["second-part"], 0);
+    }
 }
 
 #[test]
@@ -115,6 +128,7 @@ fn a_part_has_a_time_limit_that_grows_with_its_count() {
     );
     assert!(output.contains("first (at most 10"), "{output}");
     assert!(output.contains("second ran longer than 1 s"), "{output}");
+    repository.runs("SEEDS=0 bash .ci/long", &[], 2);
     repository.runs("SEEDS=many bash .ci/long", &[], 2);
     repository.runs("bash .ci/long first third", &[], 2);
 }
