@@ -365,8 +365,8 @@ impl Transport for Tcp {
     }
 
     /// Switches frequent TCP keep-alive probes to the server on or off. The server's application
-    /// does not see these probes. They go on for as long as the normal probes do, which is twice
-    /// `tcp_keepalive`.
+    /// does not see these probes. They go on for twice `tcp_keepalive`, which is about as long as
+    /// the normal probes do.
     fn set_probing(session: &mut Session<Tcp>, is_on: bool) {
         let Some(Stream {
             socket,
