@@ -3,6 +3,7 @@
 use rustix::process::Signal;
 
 use crate::support::{PATIENCE, Proxy, client, eventually, http, parallel};
+use crate::upgrade::PORT;
 use crate::upgrade::failures::Serving;
 use crate::upgrade::mediator::Mediator;
 
@@ -28,7 +29,7 @@ fn at_each(first: &str, last: &str, test: impl Fn(Serving, Mediator) + Sync) {
     let [first, last] = [first, last].map(|name| STEPS.iter().position(|it| *it == name).unwrap());
     parallel(2, (last - first + 1) as u32, |step| {
         let serving = Serving::start();
-        wait_saved(&serving.proxy);
+        wait_saved(&serving.proxy, serving.open.len());
         let mut mediator = Mediator::start(&serving.proxy);
         mediator.hold(STEPS[first + step as usize]);
         test(serving, mediator);
@@ -36,11 +37,11 @@ fn at_each(first: &str, last: &str, test: impl Fn(Serving, Mediator) + Sync) {
 }
 
 /// Any crash may lose the newest sticks, which the journal does not have yet.
-fn wait_saved(proxy: &Proxy) {
+fn wait_saved(proxy: &Proxy, sticks: usize) {
     eventually("the journal has all sticks", || {
         http::get(proxy.statistics(), "/metrics")
             .text()
-            .contains("journal_records_total 30\n")
+            .contains(&format!("journal_records_total {sticks}\n"))
     });
 }
 
@@ -75,6 +76,22 @@ fn sticks_survive_if_the_new_process_dies_after_the_commit() {
         );
         assert_eq!(serving.proxy.wait_exit(PATIENCE).code(), Some(1));
         assert_restarts(serving);
+    });
+}
+
+#[test]
+fn a_stick_from_before_the_release_of_the_files_survives_a_crash_before_the_first_save() {
+    at_each("Released", "Released", |mut serving, mediator| {
+        let in_the_way = serving.proxy.state().path("stick_table.new");
+        std::fs::create_dir(in_the_way).unwrap(); // makes every full save fail
+        let (from, to) = (serving.fleet.block.client(30), serving.fleet.listener(PORT));
+        let _open = client::greet(from, to).unwrap();
+        mediator.finish();
+        serving.proxy.follow_upgrade();
+        wait_saved(&serving.proxy, 31);
+        serving.proxy.kill9();
+        let proxy = serving.proxy.start_again(&serving.fleet.settings);
+        assert!(proxy.log.text().contains(" 31 stick entries restored"));
     });
 }
 

@@ -36,15 +36,17 @@ impl JournalSignal {
 }
 
 impl Table {
-    /// Starts queueing changed sticks for the journal, and unparks `thread` whenever there are
-    /// some. `None` stops the queueing.
-    pub(super) fn set_journal_thread(&self, thread: Option<Thread>) {
-        let signal = &self.journal_signal;
-        let mut current = signal.thread.locked();
+    /// Starts or stops queueing changed sticks for the journal. Start it before clients are served:
+    /// a stick that is not queued reaches the disk only with the next full save.
+    pub(crate) fn set_journal_queueing(&self, is_on: bool) {
         for cell in &self.shards {
-            cell.lock().has_journal = thread.is_some();
+            cell.lock().has_journal = is_on;
         }
-        *current = thread;
+    }
+
+    /// Sets the thread that is unparked whenever sticks are queued for the journal.
+    pub(super) fn set_journal_thread(&self, thread: Thread) {
+        *self.journal_signal.thread.locked() = Some(thread);
     }
 
     /// Returns whether sticks were queued for the journal since [`Table::clear_journal_signal`].

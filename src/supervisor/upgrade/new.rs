@@ -335,6 +335,10 @@ impl OldProcess {
         if let Some(victim) = self.oom_victim.take() {
             victim.withdraw();
         }
+        if let Some(table) = table {
+            // New clients come from now on, but the saver starts only when the files are released.
+            table.set_journal_queueing(true);
+        }
         proxy.resume();
         // Ignore a send error: from now on this process continues, whatever happens to the old
         // process.

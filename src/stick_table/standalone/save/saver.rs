@@ -149,6 +149,7 @@ impl TableSaver {
         let no_thread = |name| move |source| StartError::Thread { name, source };
         let writer =
             SaveWriter::start(Arc::clone(&table), paths.clone()).map_err(no_thread(WRITER_NAME))?;
+        table.set_journal_queueing(true); // clients may come before the save thread first runs
         let saving = SaveThread::new(table, paths, shape, Arc::clone(&shared), clock, writer);
         let watched_loops = watched_loops.clone();
         let (ended, result) = crossbeam_channel::bounded(1);

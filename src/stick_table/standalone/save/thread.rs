@@ -108,7 +108,7 @@ impl SaveThread {
     /// Runs the save thread's loop until [`Shared::phase`] requests an exit.
     pub fn run(mut self, watched_loops: &WatchedLoops) -> Result<(), StopError> {
         let this = thread::current();
-        self.table.set_journal_thread(Some(this.clone()));
+        self.table.set_journal_thread(this.clone());
         let watched = watched_loops.register(NAME, move |_| this.unpark());
         loop {
             watched.alive();
@@ -120,7 +120,7 @@ impl SaveThread {
                     return self.finish();
                 }
                 phase @ (ABANDON | HAND_OVER) => {
-                    self.table.set_journal_thread(None);
+                    self.table.set_journal_queueing(false);
                     if phase == HAND_OVER {
                         self.write_journal();
                     }
@@ -136,7 +136,9 @@ impl SaveThread {
     /// sleeps until the next task is due or a new stick is queued.
     fn run_once(&mut self, watched: &WatchedLoop) {
         let now = self.clock.now();
-        if now >= self.next_sweep {
+        // Sweep only after the first save has opened the journal. Without a journal, a sweep drops
+        // the queued sticks.
+        if now >= self.next_sweep && self.last_save.is_some() {
             self.sweep(now, watched);
             let interval = self.table.expirations().shortest() / 8;
             self.next_sweep = now + interval.clamp(MIN_SWEEP_INTERVAL, MAX_SWEEP_INTERVAL);
@@ -339,7 +341,7 @@ impl SaveThread {
 
     /// Writes the final save at shutdown, marked as clean, and deletes the journals.
     fn finish(mut self) -> Result<(), StopError> {
-        self.table.set_journal_thread(None);
+        self.table.set_journal_queueing(false);
         self.write_journal(); // keeps the latest changes in case the final save fails
         let now = self.clock.now();
         let header = self.header(self.next_sequence, true);

@@ -112,7 +112,7 @@ impl ByHand {
         let paths = Paths::new(&sticks_path(&folder));
         let cluster = Cluster::new();
         let table = cluster.table(settings());
-        table.set_journal_thread(Some(thread::current()));
+        table.set_journal_queueing(true);
         ByHand {
             groups: cluster.groups([up(1).with_udp(), up(2).with_udp()]),
             journal: Journal::create(&paths, &ByHand::header(1, false)).unwrap(),

@@ -101,6 +101,22 @@ fn entries_survive_a_stop_and_a_crash() {
 }
 
 #[test]
+fn the_first_sticks_survive_a_crash_before_the_first_save() {
+    // The visits race with the start of the save thread, so one round could pass by chance.
+    for _ in 0..10 {
+        let folder = tempfile::tempdir().unwrap();
+        let path = sticks_path(&folder);
+        fs::create_dir(Paths::new(&path).new_save()).unwrap(); // makes every full save fail
+        let process = Process::start(&path, long_lived(), NEVER);
+        (0..100).for_each(|number| _ = process.visit(number));
+        let before = process.active();
+        wait_until("the journal", || {
+            groups_of(&load(&path, &IPS, SystemTime::now())) == before
+        });
+    }
+}
+
+#[test]
 #[ignore = "takes long"]
 fn nothing_is_lost_while_saves_run_under_traffic() {
     let folder = tempfile::tempdir().unwrap();
