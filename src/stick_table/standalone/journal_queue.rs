@@ -36,11 +36,11 @@ impl JournalSignal {
 }
 
 impl Table {
-    /// Starts or stops queueing changed sticks for the journal. Start it before clients are served:
-    /// a stick that is not queued reaches the disk only with the next full save.
+    /// Starts or stops queueing changed sticks for the journal. Start queueing before clients are
+    /// served: a stick that is not queued reaches the disk only with the next full save.
     pub(crate) fn set_journal_queueing(&self, is_on: bool) {
         for cell in &self.shards {
-            cell.lock().has_journal = is_on;
+            cell.lock().is_queueing = is_on;
         }
     }
 

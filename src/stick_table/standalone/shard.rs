@@ -35,8 +35,8 @@ pub(in crate::stick_table) struct Shard {
     pub journal_queue: VecDeque<u32>,
     /// The keys of removed sticks whose removal still has to be written to the journal.
     pub removed: Vec<Key>,
-    /// Whether a journal is being written. If not, changes are not queued for it.
-    pub has_journal: bool,
+    /// Whether changed and removed sticks are queued for the journal.
+    pub is_queueing: bool,
     /// The keys that have changed since an upgrade began to copy the table. `None` at other times.
     pub changed: Option<HashSet<Key>>,
     routed: RoutedLists,
@@ -73,7 +73,7 @@ impl Shard {
             settings,
             journal_queue: VecDeque::new(),
             removed: Vec::new(),
-            has_journal: false,
+            is_queueing: false,
             changed: None,
             routed: RoutedLists::default(),
             latest_now: Millis(0),
@@ -359,7 +359,7 @@ impl Shard {
     /// Queues an active stick for the journal, unless its current state is already saved or queued.
     fn queue_for_journal(&mut self, slot: u32) {
         let entry = &mut self.store[slot];
-        if entry.stored || entry.state != EntryState::Active || !self.has_journal {
+        if entry.stored || entry.state != EntryState::Active || !self.is_queueing {
             return;
         }
         entry.stored = true;
@@ -382,7 +382,7 @@ impl Shard {
         self.store[slot]
             .flags
             .set(Flags::QUEUED, entry.flags.has(Flags::QUEUED));
-        if self.has_journal {
+        if self.is_queueing {
             self.removed.push(entry.key().to_key());
         }
         self.changes += 1;

@@ -336,7 +336,8 @@ impl OldProcess {
             victim.withdraw();
         }
         if let Some(table) = table {
-            // New clients come from now on, but the saver starts only when the files are released.
+            // Queue the sticks of new clients from now on. The saver starts only after the old
+            // process has released the files.
             table.set_journal_queueing(true);
         }
         proxy.resume();

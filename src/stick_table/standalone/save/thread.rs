@@ -136,8 +136,8 @@ impl SaveThread {
     /// sleeps until the next task is due or a new stick is queued.
     fn run_once(&mut self, watched: &WatchedLoop) {
         let now = self.clock.now();
-        // Sweep only after the first save has opened the journal. Without a journal, a sweep drops
-        // the queued sticks.
+        // Do not sweep before `begin_save` has opened the first journal. A sweep writes the
+        // journal, and discards the journal's queue if there is no journal.
         if now >= self.next_sweep && self.last_save.is_some() {
             self.sweep(now, watched);
             let interval = self.table.expirations().shortest() / 8;
