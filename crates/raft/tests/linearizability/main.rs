@@ -98,20 +98,28 @@ fn the_checker_detects_one_changed_result_in_a_real_history() {
     let mut history = workload.end();
     assert_linearizable(&cluster, &history);
     history.sort_by_key(|op| op.started_ns);
-    let read = history
-        .iter()
-        .rposition(|op| matches!(op.outcome, Outcome::Read(Some(_))))
-        .expect("a read");
-    let older = history[..read]
-        .iter()
-        .find(|op| {
-            op.key == history[read].key
-                && matches!(op.outcome, Outcome::Read(Some(_)))
-                && op.outcome != history[read].outcome
-        })
-        .expect("an older value");
-    history[read].outcome = older.outcome;
+    let (read, outdated) = (0..history.len())
+        .rev()
+        .find_map(|at| Some((at, outdated_result(&history, &history[at])?)))
+        .expect("a read after its register was overwritten");
+    history[read].outcome = outdated;
     assert!(check(&history).is_err(), "{:?}", history[read]);
+}
+
+/// Returns the result of an earlier read of the same register, whose value was overwritten before
+/// `read` began. Returns `None` if there is none, as happens soon after clients change to new
+/// registers, or if `read` is no read with a result.
+fn outdated_result(history: &[Operation], read: &Operation) -> Option<Outcome> {
+    let last_before = |later: &Operation, is_wanted: fn(Outcome) -> bool| {
+        let is_before = |op: &Operation| op.key == later.key && op.ended_ns < later.started_ns;
+        history
+            .iter()
+            .rfind(|op| is_before(op) && is_wanted(op.outcome))
+    };
+    let has_value = |outcome| matches!(outcome, Outcome::Read(Some(_)));
+    let write = last_before(read, |outcome| outcome == Outcome::Written)?;
+    let earlier = last_before(write, has_value)?;
+    has_value(read.outcome).then_some(earlier.outcome)
 }
 
 /// Longer than any election timeout.
