@@ -58,6 +58,8 @@ fn a_socket_that_connects_to_itself_is_a_refused_connect() {
 fn exhausted_local_ports_move_no_known_client_and_fail_no_target() {
     netns::in_new_namespace(|| {
         netns::sysctl("net.ipv4.ip_local_port_range", "40000 40999");
+        // Keep the ports of closed connections taken. On loopback, they would be free after 1 s.
+        netns::sysctl("net.ipv4.tcp_tw_reuse", "0");
         let fleet = Fleet::new(2);
         let settings = fleet.settings.clone().set("balance", "round-robin");
         let proxy = Proxy::start(&settings);
