@@ -83,8 +83,8 @@ settings! {
         /// standalone or serves without a leader.
         ///
         /// Changes are appended to a journal file at once, so a crash of the process loses at most
-        /// 0.1 s of changes. The file of a large table is rewritten only when the journal has grown
-        /// as large as that file.
+        /// 0.1 s of changes, or 10 s during an upgrade on a slow disk. The file of a large table is
+        /// rewritten only when the journal has grown as large as that file.
         stick_table_save_interval: Duration = seconds(100, DAY_MS), Toml("10"), "60", Live;
         /// How long open connections may continue at a stop or restart before they are cut.
         ///
