@@ -100,6 +100,35 @@ fn a_slow_receiver_costs_little_memory_until_it_becomes_fast() {
     }
 }
 
+#[test]
+#[ignore = "needs root"]
+fn large_first_messages_do_not_inflate_the_receive_buffer() {
+    for is_upload in [false, true] {
+        let buffers_after = |messages: &[usize]| {
+            let (_proxy, host) = proxy_for("127.0.0.1");
+            let mut ends = connect(&host, "127.0.0.1:5280", &listen(&host));
+            ends.rotate_left(is_upload.into());
+            let [receiver, mut sender] = ends;
+            sender.set_nodelay(true).unwrap();
+            for &bytes in messages {
+                // The kernel measures the sender only across ticks of its clock.
+                std::thread::sleep(Duration::from_millis(3));
+                sender.write_all(&vec![0; bytes]).unwrap();
+                receive(&receiver, bytes);
+            }
+            socket_bytes(&host, &["rb"])
+        };
+        let usual = buffers_after(&[5_000; 20]);
+        for messages in [[12_000, 52_000], [60_000, 65_000]] {
+            let found = buffers_after(&messages);
+            assert!(
+                found < 2 * usual || !kernel_is_at_least([5, 14]),
+                "{found} bytes after {messages:?}, {usual} after small messages"
+            );
+        }
+    }
+}
+
 /// Links two hosts as 10.0.0.1 and 10.0.0.2.
 fn link(near: &Host, far: &Host, round_trip: Duration) -> FarLink {
     let link = FarLink::new([near, far], round_trip / 2, 0);

@@ -358,9 +358,7 @@ impl Direction {
             return false;
         };
         let flags = SpliceFlags::MOVE | SpliceFlags::NONBLOCK;
-        let len = (pipe.capacity as usize)
-            .min(to.pace.read_bytes())
-            .min((*budget).max(1));
+        let len = read_limit(from, to, pipe.capacity as usize).min((*budget).max(1));
         match splice(&from.socket, None, &pipe.write, None, len, flags) {
             Ok(moved) if moved > 0 => {
                 *thin_splices = if moved < THIN_BYTES {
@@ -402,13 +400,14 @@ impl Direction {
         io: &mut Io<'_>,
         budget: &mut usize,
     ) -> bool {
-        let Some(len) = self.receive(from, io.buffer, RecvFlags::empty()) else {
+        let limit = read_limit(from, to, io.buffer.len());
+        let Some(len) = self.receive(from, &mut io.buffer[..limit], RecvFlags::empty()) else {
             return false;
         };
         *budget = budget.saturating_sub(len);
         self.note_read(len);
         let bytes = &io.buffer[..len];
-        let end_follows = is_last_read(from, len, io.buffer.len());
+        let end_follows = is_last_read(from, len, limit);
         let sent = self.send(to, bytes, end_follows);
         if sent < len && !to.is_reset {
             self.buffer(&bytes[sent..], io.buffered);
@@ -425,7 +424,8 @@ impl Direction {
         io: &mut Io<'_>,
         budget: &mut usize,
     ) {
-        let Some(len) = self.receive(from, io.buffer, RecvFlags::PEEK) else {
+        let limit = read_limit(from, to, io.buffer.len());
+        let Some(len) = self.receive(from, &mut io.buffer[..limit], RecvFlags::PEEK) else {
             return;
         };
         let sent = self.send(to, &io.buffer[..len], false);
@@ -528,6 +528,13 @@ impl Direction {
             }
         }
     }
+}
+
+/// Returns the most bytes to read at once into a buffer or pipe of size `room`.
+fn read_limit(from: &Stream, to: &Stream, room: usize) -> usize {
+    // A sender that has finished cannot fill an enlarged buffer, so a whole copy is harmless.
+    let least = if from.end_in_sight { BUFFER_BYTES } else { 0 };
+    to.pace.read_bytes().max(least).min(room)
 }
 
 /// Returns whether a read of `len` bytes has emptied the socket, so that only the end of the stream

@@ -5,7 +5,7 @@ pub mod datagrams; // receives and sends datagrams in batches
 pub mod direction; // moves bytes from one socket to the other
 pub mod listener; // opens and closes TCP listeners
 pub mod outgoing_ports; // finds local ports that outgoing connections occupy
-mod pace; // fits the size of reads to the speed of the receiver
+pub mod pace; // fits the size of reads to the speed of the receiver
 pub mod pipes; // pipes for `splice(2)`
 pub mod repair; // copies a connected socket to another machine
 pub mod source_port; // influences the local ports of outgoing sockets

@@ -11,9 +11,12 @@ use std::time::Duration;
 use crate::net::sys;
 use crate::util::clock::Millis;
 
-/// A socket that sends less than this needs no options. Soon after this amount, the kernel begins to enlarge buffers.
-const PACED_FROM: u64 = 64 * 1024;
-/// The size of the reads for a new or slow receiver. Smaller reads make short, fast transfers more expensive.
+/// A socket that sends less than this needs no options. The kernel begins to enlarge buffers above ten segments.
+const PACED_FROM: u64 = 12 * 1024;
+/// The size of the reads until the options are set. The kernel's first enlargement grows with the square of
+/// the bytes read: to about 0.5 MB after `PACED_FROM` and one such read, but to 4 MB after 128 KiB.
+pub const UNPACED_READ: usize = 32 * 1024;
+/// The size of the reads for a receiver that has not proved fast. Smaller reads make short, fast transfers more expensive.
 const SMALLEST_READ: usize = 256 * 1024;
 /// The receiver's speed is measured each time that it has taken this many full reads. Fewer would fit into its buffers.
 const READS_PER_SAMPLE: u64 = 8;
@@ -47,7 +50,10 @@ impl Pace {
 
     /// Returns the most bytes to read at once for this receiver.
     pub fn read_bytes(self) -> usize {
-        SMALLEST_READ << self.level().saturating_sub(1)
+        match self.level() {
+            0 => UNPACED_READ,
+            level => SMALLEST_READ << (level - 1),
+        }
     }
 
     /// Notes that the total of sent bytes has grown from `before` to `after`. Returns whether the level has changed.

@@ -19,6 +19,7 @@ use crate::net::proxy_protocol::{self, Addresses, Header, MAX_HEADER_BYTES, Tlvs
 use crate::proxy::End;
 use crate::proxy::session::{Proxied, Session, State, Step};
 use crate::proxy::sockets::direction::{BUFFER_BYTES, Flow};
+use crate::proxy::sockets::pace::UNPACED_READ;
 use crate::proxy::sockets::stream::Watch;
 use crate::proxy::worker::Context;
 use crate::stick_table::route::Assignment;
@@ -235,11 +236,8 @@ impl Session<Tcp> {
             return false;
         }
         let client = &mut self.transport.client;
-        match recv(
-            &client.socket,
-            &mut cx.buffers.bytes[..],
-            RecvFlags::empty(),
-        ) {
+        let buffer = &mut cx.buffers.bytes[..UNPACED_READ];
+        match recv(&client.socket, buffer, RecvFlags::empty()) {
             Ok((len, _)) if len > 0 => {
                 let bytes = &cx.buffers.bytes[..len];
                 self.transport.to_target.buffer(bytes, &cx.shared.buffered);
