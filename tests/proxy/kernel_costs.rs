@@ -6,9 +6,11 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use rustix::process::Signal;
+
 use crate::support::far_link::FarLink;
 use crate::support::host::Host;
-use crate::support::{Proxy, client, netns, process, real};
+use crate::support::{Proxy, client, eventually, netns, process, real};
 
 const MIB: usize = 1 << 20;
 
@@ -24,16 +26,18 @@ fn proxy_for(server: &str) -> (Proxy, Host) {
 
 /// Returns both ends of a connection from `host` to the address `to`, which leads to `server`.
 fn connect(host: &Host, to: &'static str, server: &TcpListener) -> [TcpStream; 2] {
-    socket2::SockRef::from(server)
-        .set_read_timeout(Some(client::STALL))
-        .unwrap();
     let client = host.run(move || TcpStream::connect(to)).unwrap();
     client.set_read_timeout(Some(client::STALL)).unwrap();
     [client, server.accept().unwrap().0]
 }
 
+/// Returns the server's listener. Its accepts, and the reads of its connections, fail after `client::STALL`.
 fn listen(host: &Host) -> TcpListener {
-    host.run(|| TcpListener::bind("0.0.0.0:5281")).unwrap()
+    let server = host.run(|| TcpListener::bind("0.0.0.0:5281")).unwrap();
+    socket2::SockRef::from(&server)
+        .set_read_timeout(Some(client::STALL))
+        .unwrap();
+    server
 }
 
 /// Sends until the other end is closed.
@@ -127,6 +131,36 @@ fn large_first_messages_do_not_inflate_the_receive_buffer() {
             );
         }
     }
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_large_message_before_the_accept_does_not_inflate_the_receive_buffer() {
+    let buffers_after = |bytes: usize| {
+        let (proxy, host) = proxy_for("127.0.0.1");
+        let server = listen(&host);
+        proxy.pause();
+        let mut sender = host.run(|| TcpStream::connect("127.0.0.1:5280")).unwrap();
+        sender.set_nodelay(true).unwrap();
+        for piece in vec![0; bytes].chunks(5_000) {
+            sender.write_all(piece).unwrap();
+            // The kernel measures the sender only across ticks of its clock.
+            std::thread::sleep(Duration::from_millis(3));
+        }
+        let (local, peer) = (sender.peer_addr().unwrap(), sender.local_addr().unwrap());
+        eventually("the whole message waits in the proxy's socket", || {
+            host.run(move || process::queues(local, peer)) == Some((0, bytes as u64))
+        });
+        proxy.signal(Signal::CONT);
+        let receiver = server.accept().unwrap().0;
+        receive(&receiver, bytes);
+        socket_bytes(&host, &["rb"])
+    };
+    let [usual, found] = [15_000, 60_000].map(buffers_after);
+    assert!(
+        found < 2 * usual || !kernel_is_at_least([5, 14]),
+        "{found} bytes after a large message, {usual} after a small one"
+    );
 }
 
 /// Links two hosts as 10.0.0.1 and 10.0.0.2.
