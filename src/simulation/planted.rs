@@ -63,7 +63,8 @@ fn the_simulation_finds_every_mutation() {
 #[test]
 #[ignore = "takes long"]
 fn every_mutation_shows_in_a_tenth_of_its_worlds() {
-    let seeds = || (seeds().start..).take(BLOCK as usize);
+    // Each bug gets half of `STICK_SEEDS`. Less than a block says little about a share, and more than 300 hardly change it.
+    let seeds = || (seeds().start..).take((seeds().count() / 2).clamp(BLOCK as usize, 300));
     let share = move |fault| {
         mutation::set(Some(fault));
         let found = seeds().filter(|&seed| !world_for(fault, seed).history.violations().is_empty());

@@ -92,7 +92,7 @@ fn configuration(directory: &TempDir, places: &[SocketAddr]) -> String {
 }
 
 fn large_bytes() -> u64 {
-    support::scaled(48_000_000, 200_000_000)
+    support::scaled(48_000_000, 200_000_000 * support::long_factor())
 }
 
 fn write_stream(path: &PathBuf, seed: u64, length: u64) {

@@ -47,9 +47,16 @@ pub use settings::Settings;
 pub use traffic::Traffic;
 pub use wait::{PATIENCE, eventually};
 
-/// Whether to run the long variants: `LONG_TESTS=1`.
+/// Whether to run the long variants: `LONG_TESTS=1` or `LONG_TESTS=2`.
 pub fn long() -> bool {
-    std::env::var_os("LONG_TESTS").is_some_and(|value| value == "1")
+    std::env::var_os("LONG_TESTS").is_some_and(|value| value == "1" || value == "2")
+}
+
+/// Returns 5 with `LONG_TESTS=2`, otherwise 1. The slowest long tests multiply their size by this
+/// factor, so that they stay short in a default run of `.ci/long`.
+pub fn long_factor() -> u64 {
+    let is_largest = std::env::var_os("LONG_TESTS").is_some_and(|value| value == "2");
+    if is_largest { 5 } else { 1 }
 }
 
 /// Fails the test because this machine lacks something that it needs. Such tests are marked
@@ -58,7 +65,7 @@ pub fn cannot_run(reason: impl std::fmt::Display) -> ! {
     panic!("this test cannot run here: {reason}");
 }
 
-/// One size for everyday runs, another for `LONG_TESTS=1`.
+/// One size for everyday runs, another for [`long`] runs.
 pub fn scaled<T>(everyday: T, long_run: T) -> T {
     if long() { long_run } else { everyday }
 }

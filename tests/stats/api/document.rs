@@ -7,7 +7,7 @@ use serde_json::Value;
 use super::schema::violations;
 use crate::stats::api::{PORT, keys, three_groups};
 use crate::support::http::{self, HttpResponse};
-use crate::support::{Proxy, client, eventually, long, scaled};
+use crate::support::{Proxy, client, eventually, long, long_factor, scaled};
 
 /// The schema of a response.
 fn schema(document: &Value, path: &str, answer: &HttpResponse) -> Option<Value> {
@@ -90,9 +90,11 @@ fn schemathesis_finds_nothing() {
         fleet.served_by(client, PORT);
     }
     let directory = tempfile::tempdir().unwrap();
+    let seconds = scaled(60, 120 * long_factor());
+    let timeout = seconds + scaled(60, 300);
     let mut command = Command::new("timeout");
     command
-        .args(["--kill-after=5", scaled("120", "420")])
+        .args(["--kill-after=5", &timeout.to_string()])
         .arg(&program)
         .args(["run", &format!("http://{}/spec/v1/", proxy.statistics())])
         .args([
@@ -102,7 +104,7 @@ fn schemathesis_finds_nothing() {
             "10",
             "--no-color",
             "--max-time",
-            scaled("60", "120"),
+            &seconds.to_string(),
         ])
         // Short runs always send the same requests. Long runs also follow links, until the time is over.
         .args([
