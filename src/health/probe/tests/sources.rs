@@ -163,19 +163,12 @@ fn if_all_source_addresses_had_no_port_only_one_is_tried_for_a_while() {
 fn a_listener_can_use_the_local_port_of_a_check() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
-    for list in [SourceAddresses::default(), sources(&["127.0.0.2"])] {
-        let runs = AtomicUsize::new(0);
-        let clock = Clock::start();
-        let connection = Connection::open(
-            &address.into(),
-            Protocol::Tcp,
-            (clock, PLENTY),
-            &list,
-            &runs,
-        );
-        let connection = connection.unwrap();
-        let own = connection.ends().source;
-        TcpListener::bind(own).unwrap();
-        drop(connection);
-    }
+    let connect =
+        |source| Socket::from(connection::begin_connect(address, Protocol::Tcp, source).unwrap());
+    // Connect from an address that no other test uses. The kernel shares a local port among
+    // connections to different targets, so another test's connection could block the listener.
+    let check = connect(Some(IpAddr::from([127, 0, 0, 88])));
+    TcpListener::bind(check.local_addr().unwrap().as_socket().unwrap()).unwrap();
+    // Without `bind_source`, the check shares 127.0.0.1 with other tests, so test only the option.
+    assert!(connect(None).reuse_address().unwrap());
 }
