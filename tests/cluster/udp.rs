@@ -37,6 +37,13 @@ fn client(cluster: &TestCluster, key: u32, node: usize) -> UdpClient {
 fn first_datagrams_at_all_nodes_reach_one_server_and_sessions_outlive_the_leader() {
     let mut cluster = TestCluster::started_with(config(), 3);
     let mut running = servers(&cluster);
+    // Use each path once with other clients, so that ARP has resolved all addresses. Otherwise the
+    // kernel can send a later datagram ahead of one that has waited for the ARP reply.
+    for node in ALL {
+        let mut groups = [200, 201, 202, 203].map(|key| cluster.group_of(key, node));
+        groups.sort_unstable();
+        assert_eq!(groups, [0, 1, 2, 3]);
+    }
     let mut open = Vec::new();
     for key in 0..30 {
         let sessions = ALL.map(|node| client(&cluster, key, node));
