@@ -12,7 +12,7 @@ use tcpffee_raft::proposals::{ProposalError, ReplyCallback};
 
 use super::world::{HIT_LEASE_MS, World};
 use crate::health::SharedChecks;
-use crate::health::votes::{SharedVotes, VERSION, VoteLog, Voter, machine};
+use crate::health::votes::{Offer, SharedVotes, VERSION, VoteLog, Voter, machine};
 use crate::util::clock::Millis;
 
 /// The ports of the health-check votes that a node's firewall blocks.
@@ -94,6 +94,8 @@ impl VoteMember {
         checks: Arc<SharedChecks>,
         now: u64,
     ) -> VoteMember {
+        // Simulated nodes decide no readiness. An undecided node would vote only with a lease.
+        shared.set_offer(Offer::Withdrawn);
         let mut member = VoteMember {
             voter: Voter::new(shared.clone(), boot, checks, Arc::new(|_, _, _| ())),
             machine: machine(&shared),

@@ -161,7 +161,7 @@ impl SharedVotes {
         self.0.offer.load_full()
     }
 
-    pub(in crate::health) fn set_offer(&self, offer: Offer) {
+    pub(crate) fn set_offer(&self, offer: Offer) {
         if *self.offer() != offer {
             self.0.offer.store(Arc::new(offer));
             self.wake();

@@ -15,6 +15,7 @@ use crate::util::liveness::Liveness;
 
 use super::command::Command;
 use super::node::{live_members, pending_votes};
+use super::offer::Offer;
 use super::proposal::Proposer;
 use super::shared::SharedVotes;
 
@@ -113,6 +114,12 @@ impl Voter {
 
     /// Proposes the check states of this node that the Raft log does not have yet.
     fn report_votes(&mut self, log: &dyn VoteLog, now: Millis) {
+        // Wait for a lease before a new process repeats the previous process's offer from the log.
+        // A node that catches up would publish an outdated offer.
+        let offer = self.shared.offer();
+        if *offer == Offer::Undecided && !log.is_current() {
+            return;
+        }
         let mut own = self.checks.read().states();
         let state = self.shared.state();
         self.shared.disagreements().update(&state, &own, now);
@@ -120,7 +127,7 @@ impl Voter {
             return;
         }
         let node = self.shared.node();
-        self.shared.offer().add_to(&mut own, &state, node);
+        offer.add_to(&mut own, &state, node);
         if let Some(command) = pending_votes(&state, node, self.boot, &own) {
             self.votes.send(log, &self.shared, &command);
         }

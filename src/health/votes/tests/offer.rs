@@ -1,10 +1,18 @@
 //! Tests of how the Raft log stores each node's report that it can serve clients ([`Offer`]).
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tcpffee_raft::proposals::ReplyCallback;
 
 use super::*;
+use crate::health::checks::{Checks, SharedChecks};
+use crate::health::votes::codec::decode_command;
 use crate::health::votes::node::pending_votes;
-use crate::health::votes::{Offer, Offers};
+use crate::health::votes::{Offer, Offers, SharedVotes, VoteLog, Voter};
+use crate::util::clock::Millis;
 
 fn report(votes: &mut Votes, node: u64, boot: u64, offer: &Offer) {
     let mut own = BTreeMap::from([(check(1), Passing)]);
@@ -51,4 +59,45 @@ fn a_new_process_keeps_the_offer_unless_its_version_makes_none() {
     assert_eq!(votes.0.offers(NodeId(2)), offers);
     votes.register(1, &[(check(1), Passing)]);
     assert_eq!(votes.0.offers(NodeId(2)), Offers::new());
+}
+
+/// A Raft log whose leader applies each proposal at once, and sends no reply.
+struct Log {
+    leader: RefCell<Votes>,
+    has_lease: bool,
+}
+
+impl VoteLog for Log {
+    fn is_current(&self) -> bool {
+        self.has_lease
+    }
+
+    fn propose(&self, body: Bytes, _: Duration, _: ReplyCallback) {
+        let command = decode_command(&body).unwrap();
+        self.leader.borrow_mut().0.apply(command);
+    }
+
+    fn silent_ms(&self, _: NodeId) -> Option<u64> {
+        None
+    }
+}
+
+#[test]
+fn a_new_process_keeps_the_offer_while_it_reads_older_entries_of_the_log() {
+    let (votes, offers) = one_offer();
+    let shared = SharedVotes::new(NodeId(1));
+    let checks = Arc::new(SharedChecks::new(Checks::default()));
+    let mut voter = Voter::new(shared.clone(), BOOT + 1, checks, Arc::new(|_, _, _| ()));
+    let steps = [(Votes::all_passing(3).0, false), (votes.0.clone(), true)];
+    let mut log = Log {
+        leader: RefCell::new(votes),
+        has_lease: false,
+    };
+    for (state, has_lease) in steps {
+        shared.set_state(state);
+        log.has_lease = has_lease;
+        voter.step(&log, Millis(0));
+        assert_eq!(log.leader.borrow().0.offers(NodeId(2)), offers);
+    }
+    assert_eq!(log.leader.borrow().0.reports[&NodeId(1)].boot, BOOT + 1);
 }
