@@ -183,7 +183,7 @@ impl Reports {
         report: Report,
         outcome: &Outcome,
     ) {
-        self.change_reported(key, serial, |entry| {
+        self.change_reported(key, serial, Some(index), |entry| {
             if *outcome != Outcome::Done {
                 // The log no longer has this stick, so drop it from the record. Its connections
                 // continue without a stick.
@@ -228,7 +228,7 @@ impl Reports {
     /// Handles a report whose proposal failed: marks the key's record so that the report is sent
     /// again.
     pub fn report_failed(&self, key: KeyRef<'_>, serial: u64, report: Report) {
-        self.change_reported(key, serial, |entry| {
+        self.change_reported(key, serial, None, |entry| {
             match report {
                 Report::Activity(_) | Report::Unanswered(_) | Report::Exchanged(_) => {}
                 Report::Held | Report::Released(_) => entry.hold = Hold::Unknown,
@@ -250,16 +250,22 @@ impl Reports {
 
     /// Calls `change` on the local state of the stick that a report was about, if the key's record
     /// still has the stick with this `serial`. If `change` returns `false`, the stick is dropped
-    /// from the record.
+    /// from the record. `applied_at` is the report's log index, unless its proposal has failed.
     fn change_reported(
         &self,
         key: KeyRef<'_>,
         serial: u64,
+        applied_at: Option<Index>,
         change: impl FnOnce(&mut LocalEntry) -> bool,
     ) {
         let Some((mut shard, slot)) = self.records.find(key) else {
             return;
         };
+        // Keep connections from using a replica that still shows the reported stick as new. The
+        // record may be gone by then, and a hang-up would remove the stick.
+        if let Some(index) = applied_at {
+            shard.note_changed(index);
+        }
         let Some(record) = shard.record_mut(slot) else {
             return;
         };
