@@ -114,8 +114,8 @@ impl Voter {
 
     /// Proposes the check states of this node that the Raft log does not have yet.
     fn report_votes(&mut self, log: &dyn VoteLog, now: Millis) {
-        // Wait for a lease before a new process repeats the previous process's offer from the log.
-        // A node that catches up would publish an outdated offer.
+        // Send no votes until this process has a lease or has decided its readiness. An undecided
+        // process repeats its node's offer from the log, which is outdated while the node catches up.
         let offer = self.shared.offer();
         if *offer == Offer::Undecided && !log.is_current() {
             return;
