@@ -218,21 +218,34 @@ fn a_hold_is_not_trusted_while_its_release_waits_for_a_hanging_disk() {
     assert!(!routes_at_once(None));
 }
 
-#[test]
-fn a_hang_up_removes_no_used_stick_that_a_late_replica_still_shows_as_new() {
+/// Returns a cluster in which `CLIENT` has its first connection open on `NODE`. That node gets the
+/// log's answers, but applies the log only up to the creation of the client's stick.
+fn with_late_replica() -> World {
     let mut world = World::new(0, 3, 0, CALM);
     world.run(1_000);
     world.leader_at(0);
-    // The node gets the log's answers, but applies the log only up to the stick's creation.
     world.hosts[NODE].slow_until = u64::MAX;
-    let server = world.visit(NODE, CLIENT);
+    world.open(NODE, CLIENT);
     let created = world.hosts[0].replica.stick(key(CLIENT)).unwrap().version;
     world.apply_log(NODE, created.0);
     world.run(200);
+    world
+}
+
+#[test]
+fn a_late_replica_delays_no_further_connection_of_a_connected_client() {
+    assert!(ask(&with_late_replica(), Node::route).is_some());
+}
+
+#[test]
+fn a_hang_up_removes_no_used_stick_that_a_late_replica_still_shows_as_new() {
+    let mut world = with_late_replica();
+    world.close_all(NODE);
+    world.run(EXPIRATION_MS / 6); // until the next regular report
     assert!(!world.hosts[NODE].node.has_record(key(CLIENT)));
 
     world.odds.hangs_up = true;
-    assert_eq!(world.visit(NODE, CLIENT), server);
+    world.visit(NODE, CLIENT).unwrap();
     world.run(200);
     let log = world.log_of(CLIENT, world.now);
     assert!(!log.contains("HungUp"), "{log}");

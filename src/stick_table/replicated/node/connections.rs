@@ -100,8 +100,15 @@ impl Connections {
             return None;
         }
         let (ip_hash, mut shard) = self.records.lock_shard(key);
-        let is_provisional = seen.made_by.is_some();
-        if (is_provisional && !shard.has_own_changes(applied)) || applied < shard.outdated_before {
+        // Do not use a provisional stick that this node may have used, moved or removed since, unless
+        // the key's record still has that stick. A hang-up would remove a used stick that looks new.
+        let may_be_outdated = seen.made_by.is_some()
+            && !shard.has_own_changes(applied)
+            && shard
+                .find(ip_hash, key)
+                .and_then(|slot| shard.entry(slot))
+                .is_none_or(|known| known.version != seen.version);
+        if may_be_outdated || applied < shard.outdated_before {
             return None;
         }
         let slot = shard.find_or_insert(ip_hash, key);

@@ -261,8 +261,6 @@ impl Reports {
         let Some((mut shard, slot)) = self.records.find(key) else {
             return;
         };
-        // Keep connections from using a replica that still shows the reported stick as new. The
-        // record may be gone by then, and a hang-up would remove the stick.
         if let Some(index) = applied_at {
             shard.note_changed(index);
         }

@@ -206,7 +206,7 @@ pub(super) struct Shard {
     /// table took over these keys.
     pub replaced: HashSet<Key>,
     next_serial: u64,
-    /// The log index of this node's last report, `Op::Move` or `Op::GiveUp` for a stick of this shard.
+    /// The log index at which this node last reported, moved or removed a stick of this shard.
     changed_at: Index,
     /// The log index that the replica must reach before this shard's clients are routed by it. At
     /// that index, this node last claimed a stick, or removed one after a hang-up.
@@ -233,13 +233,13 @@ impl Shard {
         }
     }
 
-    /// Records that the log has applied this node's report, `Op::Move` or `Op::GiveUp` at `index`.
+    /// Records that the log has applied this node's report, move or removal of a stick at `index`.
     pub fn note_changed(&mut self, index: Index) {
         self.changed_at = self.changed_at.max(index);
     }
 
-    /// Returns whether a replica at log index `applied` includes every report, `Op::Move` and
-    /// `Op::GiveUp` of this node in this shard. The log's answer can arrive before the replica
+    /// Returns whether a replica at log index `applied` includes this node's reports, moves and
+    /// removals of this shard's sticks. The log's answer can arrive before the replica
     /// changes. This is tracked per shard, because the key's own record may be gone by then.
     pub fn has_own_changes(&self, applied: Index) -> bool {
         applied >= self.changed_at
