@@ -156,16 +156,22 @@ fn larger_service(
 /// needs this resource and its limit is reached. If this worker has no suitable session, it
 /// requests the eviction from the other workers later.
 ///
-/// Returns how much that service uses. Returns `None`, and evicts nothing, if no service uses
-/// clearly more than `own`.
+/// Returns false, and evicts nothing, if the limit is still reached and no service uses clearly
+/// more than `own`.
 pub fn evict_from_largest(
     sessions: &mut Sessions,
     cx: &mut Context,
     own: &Service,
     resource: Resource,
     limit: usize,
-) -> Option<usize> {
-    let (most, service) = larger_service(&cx.generation.services, own, resource)?;
+) -> bool {
+    let larger = larger_service(&cx.generation.services, own, resource);
+    // Check the limit again after the comparison. Other workers may just have closed a flood of
+    // sessions, which leaves a small service as the largest.
+    let has_room = resource.used(cx, own) < limit;
+    let Some((_, service)) = larger.filter(|_| !has_room) else {
+        return has_room;
+    };
     let demand = Demand {
         resource,
         limit,
@@ -174,7 +180,7 @@ pub fn evict_from_largest(
     if !end_one(sessions, cx, demand) {
         cx.shares.demand(demand);
     }
-    Some(most)
+    true
 }
 
 /// Counts a new connection or UDP session towards `max_connections` and `max_service_connections`.
@@ -186,9 +192,8 @@ pub fn enter(sessions: &mut Sessions, cx: &mut Context, service: &Service) -> Re
         return entered;
     }
     let max = cx.shared.connections.max();
-    let beyond = excess_for(&cx.shared.connections, &cx.generation.services, service);
+    let beyond = excess_for(&cx.shared.connections, &cx.generation.services, service).unwrap_or(0);
     evict_from_largest(sessions, cx, service, Resource::Connections, max);
-    let beyond = beyond.ok_or(Full::Process)?;
     cx.shared.connections.enter(cx.index, service, beyond)
 }
 
@@ -222,14 +227,26 @@ pub fn enter_tcp(sessions: &mut Sessions, cx: &mut Context, service: &Service) -
     let waits = is_shared
         && !has_waited
         && larger_service(&cx.generation.services, service, Resource::Connections).is_some();
+    let may_evict_others = has_waited && !is_flooded(cx, service);
+    if is_shared && cx.shared.connections.open() < cx.shared.connections.max() {
+        return Err(full); // evict nothing: another worker has just made room, and wakes this worker
+    }
     if !waits && udp::free_connection(sessions, cx, id) {
         return enter(sessions, cx, service);
     }
-    if has_waited && evict_from_large_service(sessions, cx, id) {
+    if may_evict_others && evict_from_large_service(sessions, cx, id) {
         cx.shared.connections.count_existing(service);
         return Ok(());
     }
     Err(full)
+}
+
+/// Returns whether the service has more than `max_connections / LARGE_PART` connections that are
+/// not connected to one of its groups, on all workers together.
+fn is_flooded(cx: &Context, service: &Service) -> bool {
+    let groups = cx.generation.groups.of_service(service.config.id);
+    let connected: u64 = groups.map(|it| it.counters.connections()).sum();
+    service.load.open() > connected as usize + cx.shared.connections.max() / LARGE_PART
 }
 
 /// Evicts a session of any other service that has more than `max_connections / LARGE_PART`
@@ -237,7 +254,7 @@ pub fn enter_tcp(sessions: &mut Sessions, cx: &mut Context, service: &Service) -
 /// evicted. Returns whether a session was evicted.
 ///
 /// The evicted session is a UDP session that is probably finished, or a connection that still waits
-/// for its server. Nothing is evicted if `own` has such a waiting connection itself.
+/// for its server. Nothing is evicted if `own` has such a waiting connection on this worker.
 fn evict_from_large_service(sessions: &mut Sessions, cx: &mut Context, own: ServiceId) -> bool {
     let generation = Rc::clone(&cx.generation);
     let large = cx.shared.connections.max() / LARGE_PART;

@@ -2,6 +2,7 @@
 //! a cluster.
 
 mod late_answers;
+mod shares;
 mod view;
 
 use std::collections::{HashMap, VecDeque};

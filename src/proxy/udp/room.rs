@@ -182,8 +182,7 @@ fn enter(sessions: &mut Sessions, cx: &mut Context, service: &Service) -> bool {
     let (max, for_udp) = (cx.shared.connections.max(), max_sessions(cx));
     for _ in 0..=MAX_DISPLACED {
         let has_share = cx.shared.udp.open() < for_udp
-            || shares::evict_from_largest(sessions, cx, service, Resource::UdpSessions, for_udp)
-                .is_some();
+            || shares::evict_from_largest(sessions, cx, service, Resource::UdpSessions, for_udp);
         if has_share && shares::enter(sessions, cx, service).is_ok() {
             return true;
         }
@@ -222,7 +221,7 @@ fn evict_one(
     resource: Resource,
     limit: usize,
 ) -> bool {
-    shares::evict_from_largest(sessions, cx, service, resource, limit).is_some()
+    shares::evict_from_largest(sessions, cx, service, resource, limit)
         || displace_for(sessions, cx, service.config.id, resource)
 }
 
@@ -264,8 +263,7 @@ pub fn free_ports(sessions: &mut Sessions, cx: &mut Context) {
     let without_port = std::mem::take(&mut cx.udp_table.without_port);
     for service in &without_port {
         let limit = cx.shared.udp.open().saturating_sub(without_port.len());
-        if shares::evict_from_largest(sessions, cx, service, Resource::UdpSessions, limit).is_none()
-        {
+        if !shares::evict_from_largest(sessions, cx, service, Resource::UdpSessions, limit) {
             let has_port = |id| sessions.get(id).is_some_and(AnySession::is_connected);
             let victim = cx
                 .udp_table
