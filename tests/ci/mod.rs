@@ -1,4 +1,4 @@
-//! `.ci/parts`, which runs the parts of `.ci/long` and remembers their results.
+//! `.ci/parts` and `.ci/stages`, which run the parts of `.ci/long` and report their results.
 
 use std::fs;
 use std::process::Command;
@@ -131,4 +131,22 @@ fn a_part_has_a_time_limit_that_grows_with_its_count() {
     repository.runs("SEEDS=0 bash .ci/long", &[], 2);
     repository.runs("SEEDS=many bash .ci/long", &[], 2);
     repository.runs("bash .ci/long first third", &[], 2);
+}
+
+#[test]
+#[ignore = "needs git"]
+fn the_report_shows_a_panic_that_a_long_log_follows() {
+    let repository = Repository::new();
+    let libtest = "successes:\n---- a::good stdout ----\nfailures:\n---- a::b stdout ----";
+    let nextest = "  Summary [ 1.0s] 1 test run\n  FAIL [ 1.0s] (1/1) tcpffee a::b";
+    let panic = "thread 'a::b' panicked at a.rs:1:1:\nthe cause\n";
+    for heading in [libtest, nextest] {
+        let log = format!("{heading}\n{panic}{}the end\n", "a line\n".repeat(100));
+        fs::write(repository.0.path().join("log"), log).unwrap();
+        let report = repository.shell(". .ci/stages; show_failed log", 0);
+        for text in ["FAILED: a::b\n", "the end\n", panic] {
+            assert!(report.contains(text), "{report}");
+        }
+        assert!(!report.contains("a::good"), "{report}");
+    }
 }
