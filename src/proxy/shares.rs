@@ -156,8 +156,8 @@ fn larger_service(
 /// needs this resource and its limit is reached. If this worker has no suitable session, it
 /// requests the eviction from the other workers later.
 ///
-/// Returns false, and evicts nothing, if the limit is still reached and no service uses clearly
-/// more than `own`.
+/// Returns true if there is room again, or if an eviction was made or requested. Returns false if no
+/// service uses clearly more than `own`.
 pub fn evict_from_largest(
     sessions: &mut Sessions,
     cx: &mut Context,
@@ -227,26 +227,19 @@ pub fn enter_tcp(sessions: &mut Sessions, cx: &mut Context, service: &Service) -
     let waits = is_shared
         && !has_waited
         && larger_service(&cx.generation.services, service, Resource::Connections).is_some();
-    let may_evict_others = has_waited && !is_flooded(cx, service);
+    let is_flooded = service.load.waiting() > cx.shared.connections.max() / EXCESS_PART;
+    // Check the limit after reading the services' counts, for the reason in `evict_from_largest`.
     if is_shared && cx.shared.connections.open() < cx.shared.connections.max() {
-        return Err(full); // evict nothing: another worker has just made room, and wakes this worker
+        return Err(full); // the worker that has made room wakes this worker
     }
     if !waits && udp::free_connection(sessions, cx, id) {
         return enter(sessions, cx, service);
     }
-    if may_evict_others && evict_from_large_service(sessions, cx, id) {
+    if has_waited && !is_flooded && evict_from_large_service(sessions, cx, id) {
         cx.shared.connections.count_existing(service);
         return Ok(());
     }
     Err(full)
-}
-
-/// Returns whether the service has more than `max_connections / LARGE_PART` connections that are
-/// not connected to one of its groups, on all workers together.
-fn is_flooded(cx: &Context, service: &Service) -> bool {
-    let groups = cx.generation.groups.of_service(service.config.id);
-    let connected: u64 = groups.map(|it| it.counters.connections()).sum();
-    service.load.open() > connected as usize + cx.shared.connections.max() / LARGE_PART
 }
 
 /// Evicts a session of any other service that has more than `max_connections / LARGE_PART`

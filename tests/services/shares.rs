@@ -282,14 +282,18 @@ const TWO_SIZES: &str = "expiration = 60\nmax_connections = 20\nudp_timeout = '1
 
 #[test]
 fn finished_queries_of_another_service_do_not_keep_the_largest_at_half_the_limit() {
-    let scene = Scene::start(&TWO_SIZES.replace("= 20", "= 120"));
+    let file = TWO_SIZES.replace("= 20", "= 120");
+    let mut scene = Scene::start(&file);
     let _server = UdpServer::start("b", scene.block.backend(1), &[5281]);
     let _open = Vec::from_iter((0..62).map(|_| scene.open(0, 5280, b"")));
+    // Connections to a removed server must not count as waiting, also in a new process.
+    scene.reload(&file.replace("$a", "$c"));
+    scene.proxy.upgrade();
     for client in 0..100 {
         UdpClient::new(scene.block.client(client), scene.block.listener(5281)).ask();
     }
     let more = Vec::from_iter((0..8).map(|_| scene.open(0, 5280, b"")));
-    assert!(more.iter().all(|it| it.0 == "a"));
+    assert!(more.iter().all(|it| it.0 == "c"));
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! The close step, which releases, counts and logs a session that ends for any reason.
 
 use std::fmt::{self, Display};
+use std::sync::atomic::Ordering::Relaxed;
 
 use super::{Session, Transport};
 use crate::logging::RateLimit;
@@ -78,11 +79,18 @@ impl<T: Transport> Session<T> {
         } else {
             cx.shared.sticks.closed_empty(assignment.stick, cx.now)
         }
-        if T::connected(self).is_some()
-            && let Some(group) = self.assigned_group()
-        {
-            group.counters.add_connections(cx.index, -1);
+        if T::connected(self).is_some() {
+            self.count_connected(cx, -1);
         }
+    }
+
+    /// Adds `change` to the connected sessions of the session's group and service. Uses the session's
+    /// own configuration, because the current one may no longer have the group.
+    pub(super) fn count_connected(&self, cx: &Context, change: i64) {
+        if let Some(group) = self.assigned_group() {
+            group.counters.add_connections(cx.index, change);
+        }
+        self.view.service.load.connected.fetch_add(change, Relaxed);
     }
 
     fn count_end(&self, cx: &Context, end: End, was_connected: bool) {

@@ -340,9 +340,7 @@ impl<T: Transport> Session<T> {
                 cx.review_by(cx.now + timeout);
             }
         }
-        // Count the connection in the session's own configuration, where it will also be
-        // subtracted. The current configuration may no longer have the group.
-        upstream.group.counters.add_connections(cx.index, 1);
+        self.count_connected(cx, 1);
         upstream.group.note_served();
         self.connecting = None;
         cx.lister.note_change(self.id, cx.now);

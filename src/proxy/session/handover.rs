@@ -309,10 +309,11 @@ impl<T: HandedTransport> Session<T> {
             created: handed.created,
         });
         self.group_cell = Some(cx.cells.group(&cx.shared.cells, number));
-        if let Some(group) = self.assigned_group()
-            && T::connected(self).is_some()
-        {
-            group.counters.add_connections(cx.index, 1);
+        if T::connected(self).is_none() {
+            return;
+        }
+        self.count_connected(cx, 1);
+        if let Some(group) = self.assigned_group() {
             self.disables = group.counters.disables();
             self.update_guard(cx);
         }

@@ -212,8 +212,7 @@ fn has_finished_elsewhere(cx: &mut Context, service: &Service) -> bool {
 }
 
 /// Evicts a session from the service that uses the most of `resource`, which may be `service`
-/// itself. Returns true if a session was evicted, or if the other workers will be requested to
-/// evict one.
+/// itself. Returns true if there is room again, or if an eviction was made or requested.
 fn evict_one(
     sessions: &mut Sessions,
     cx: &mut Context,

@@ -171,9 +171,7 @@ impl Session<Udp> {
     pub(super) fn stop_forwarding(&mut self, cx: &mut Context) {
         self.state = State::Running;
         self.claim = None;
-        if let Some(group) = self.assigned_group() {
-            group.counters.add_connections(cx.index, -1);
-        }
+        self.count_connected(cx, -1);
     }
 }
 
