@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use arc_swap::ArcSwapOption;
+use serde::{Deserialize, Serialize};
 
 use super::changes::note_change;
 use super::state::{StateCell, request_review};
@@ -16,9 +17,7 @@ use crate::util::locks::Lock;
 
 /// The status of a group, which decides which clients it serves.
 // The variants are ordered from least to most severe, so `max` picks the most severe status.
-#[derive(
-    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize,
-)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema), schema(as = GroupStatus))]
 #[repr(u8)]
 pub enum Status {
@@ -66,18 +65,7 @@ impl std::fmt::Display for Status {
 /// Whether a server has passed a health check yet. The state is reset when a check is added or
 /// edited, or when the server's address changes.
 // If a group has several checks, the variant that comes last in this list applies.
-#[derive(
-    Clone,
-    Copy,
-    Debug,
-    Default,
-    PartialEq,
-    Eq,
-    PartialOrd,
-    Ord,
-    serde::Serialize,
-    serde::Deserialize,
-)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[repr(u8)]
 pub(crate) enum FirstCheck {
     /// The server has passed at least once, or has no check.

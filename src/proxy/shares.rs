@@ -28,6 +28,7 @@ use crate::util::clock::Millis;
 
 /// At `max_connections`, a service that has fewer connections than another service may exceed the
 /// limit. It may do so by up to `max_connections / EXCESS_PART` or `MIN_EXCESS`, whichever is more.
+/// A service is considered flooded if more than that part of `max_connections` waits for its servers.
 const EXCESS_PART: usize = 8;
 const MIN_EXCESS: usize = 16;
 /// A service is considered large if it has more than `max_connections / LARGE_PART` connections.
@@ -168,9 +169,11 @@ pub fn evict_from_largest(
     let larger = larger_service(&cx.generation.services, own, resource);
     // Check the limit again after the comparison. Other workers may just have closed a flood of
     // sessions, which leaves a small service as the largest.
-    let has_room = resource.used(cx, own) < limit;
-    let Some((_, service)) = larger.filter(|_| !has_room) else {
-        return has_room;
+    if resource.used(cx, own) < limit {
+        return true;
+    }
+    let Some((_, service)) = larger else {
+        return false;
     };
     let demand = Demand {
         resource,
@@ -228,7 +231,7 @@ pub fn enter_tcp(sessions: &mut Sessions, cx: &mut Context, service: &Service) -
         && !has_waited
         && larger_service(&cx.generation.services, service, Resource::Connections).is_some();
     let is_flooded = service.load.waiting() > cx.shared.connections.max() / EXCESS_PART;
-    // Check the limit after reading the services' counts, for the reason in `evict_from_largest`.
+    // Check the limit after reading the services' counts, because a flood may have ended meanwhile.
     if is_shared && cx.shared.connections.open() < cx.shared.connections.max() {
         return Err(full); // the worker that has made room wakes this worker
     }
