@@ -59,7 +59,7 @@ pub(crate) use stick_id::StickId;
 pub use target::{Target, TargetState};
 pub(crate) use targets::{TargetRange, Targets, with_port};
 pub(crate) use turns::Turns;
-pub(crate) use udp::{FailedChecks, ICMP_GAP, Reply};
+pub(crate) use udp::{FailedChecks, ICMP_GAP, Reply, UdpHistory};
 
 /// The maximum number of groups that an error message lists.
 const MAX_LISTED: usize = 20;

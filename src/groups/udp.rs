@@ -73,6 +73,8 @@ impl LastTime {
 pub(crate) struct UdpHistory {
     answered: LastTime,
     refused: LastTime,
+    /// When a session last sent its first datagram to the target soon after a refusal.
+    pub retried: LastTime,
     /// The number of sessions that have begun since the target's last answer, while the group was
     /// failing its checks. Counting stops at [`MAX_UNANSWERED_SESSIONS`].
     ignored: AtomicU32,
@@ -110,6 +112,14 @@ impl UdpHistory {
     pub fn refused_at(&self) -> Option<Millis> {
         let refused = self.refused.get();
         refused.filter(|_| refused >= self.answered.get())
+    }
+
+    /// Returns whether the target answered within twice `ICMP_GAP`, then refused a datagram, and
+    /// then left a new session unanswered. A target that has restarted answers that session.
+    pub fn has_stopped_answering(&self, now: Millis) -> bool {
+        let is_ignored = |refused| self.retried.get() > Some(refused);
+        self.refused_at().is_some_and(is_ignored)
+            && self.answered_at().is_some_and(|at| now < at + ICMP_GAP * 2)
     }
 
     /// Returns when the number of unanswered sessions in a row reached [`MAX_UNANSWERED_SESSIONS`],

@@ -84,6 +84,30 @@ fn a_crashed_server_is_taken_out_and_loses_few_questions_although_its_host_seldo
 }
 
 #[test]
+#[ignore = "needs root"]
+fn a_crashed_server_is_taken_out_although_its_check_gets_no_icmp_error() {
+    with_link(|far| {
+        // After its first six errors the host sends no more, as if another program got them all.
+        far.run(|| netns::sysctl("net.ipv4.icmp_ratelimit", "10000"));
+        let scene = Scene::new(0);
+        let server = far.run(|| UdpServer::start("far", [192, 0, 2, 2], &[PORT]));
+        let settings = scene.settings().ports(&[]).udp_ports(&[PORT]);
+        let settings = settings.group(0, [192, 0, 2, 2].into());
+        let proxy = Proxy::start(&settings.check(0, "interval = 0.1\nfall = 3"));
+        let clients = Vec::from_iter((0..8).map(|number| scene.client(number, PORT)));
+        assert!(clients.iter().all(|it| it.ask() == "far"));
+        drop(server);
+        let ask_all = || clients.iter().for_each(|it| it.send(WHO));
+        ask_all();
+        eventually("it refuses", || !proxy.log.sessions().is_empty());
+        std::thread::sleep(Duration::from_millis(100)); // the clients' timeout
+        ask_all();
+        let line = wait_change(&proxy, 0, 0, "Up -> Draining");
+        assert!(line.contains("refused"), "{line}");
+    });
+}
+
+#[test]
 #[ignore = "takes long, needs root"]
 fn a_host_or_network_that_is_unreachable_fails_the_default_check() {
     // The router has no route; it has one that leads nowhere; ARP gets no answer.

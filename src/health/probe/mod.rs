@@ -450,11 +450,9 @@ impl Probe {
             }
             Outcome::NotRun(_) => return (outcome.into(), true),
             Outcome::Passed => {
-                let refused_at = sessions.and_then(|target| target.udp.refused_at());
-                self.last
-                    .locked()
-                    .outcome_of_silence(address, started, refused_at)
-                    .into()
+                let history = sessions.map(|target| &target.udp);
+                let mut last = self.last.locked();
+                last.outcome_of_silence(address, started, history).into()
             }
             Outcome::Failed(ref why) if why.is_icmp_error() => {
                 self.last.locked().note_error(address, why, clock.now());

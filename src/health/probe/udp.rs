@@ -16,7 +16,7 @@ use rustix::io::Errno;
 use super::connection::{await_connect, begin_connect};
 use super::{Deadline, Failure, NotRun, Outcome};
 use crate::config::Protocol;
-use crate::groups::{ICMP_GAP, Reply};
+use crate::groups::{ICMP_GAP, Reply, UdpHistory};
 use crate::net::bind_source::SourceAddresses;
 use crate::net::fault::Fault;
 use crate::util::clock::{Clock, Millis};
@@ -74,33 +74,30 @@ impl LastRuns {
             .is_some_and(|it| it.unreachable >= fall && now < it.at + ROUTER_GAP)
     }
 
-    /// Returns the outcome of a UDP run that got neither an answer nor an ICMP error. `refused_at`
-    /// is when a client's session last got an ICMP error from the target.
+    /// Returns the outcome of a UDP run that got neither an answer nor an ICMP error.
     ///
-    /// - If a session got an ICMP error within `ICMP_GAP`, this run fails.
-    /// - If the latest error within `ICMP_GAP` has already failed a run, this run is inconclusive.
-    /// - If there was no error within `ICMP_GAP`, this run passes.
+    /// - The run passes if there was no ICMP error within `ICMP_GAP`.
+    /// - The run fails if the latest error has not failed a run yet, or if the target has stopped
+    ///   answering sessions. Another program may get all further errors that the rate limit allows.
+    /// - Otherwise the run is inconclusive.
     pub fn outcome_of_silence(
         &mut self,
         address: SocketAddr,
         started: Millis,
-        refused_at: Option<Millis>,
+        sessions: Option<&UdpHistory>,
     ) -> Outcome {
         let counted = self.error_of(address).map(|error| error.at);
-        match refused_at
-            .max(counted)
-            .filter(|&at| at + ICMP_GAP > started)
-        {
-            Some(at) if Some(at) == counted => Outcome::NotRun(NotRun::IcmpLimit),
-            Some(at) => {
-                self.note_error(address, &Failure::Refused, at);
-                Outcome::Failed(Failure::Refused)
-            }
-            None => {
-                self.icmp_error.take_if(|error| error.address == address);
-                Outcome::Passed
-            }
+        let latest = sessions.and_then(UdpHistory::refused_at).max(counted);
+        let Some(at) = latest.filter(|&at| at + ICMP_GAP > started) else {
+            self.icmp_error.take_if(|error| error.address == address);
+            return Outcome::Passed;
+        };
+        if latest != counted {
+            self.note_error(address, &Failure::Refused, at);
+        } else if !sessions.is_some_and(|it| it.has_stopped_answering(started)) {
+            return Outcome::NotRun(NotRun::IcmpLimit);
         }
+        Outcome::Failed(Failure::Refused)
     }
 }
 
@@ -160,11 +157,39 @@ mod tests {
             if let Some(at) = own {
                 last.note_error(ADDRESS, &Failure::Refused, Millis(at));
             }
+            let sessions = UdpHistory::default();
+            if let Some(at) = of_session {
+                sessions.note_refusal(Millis(at));
+            }
             for expected in expected {
-                let outcome =
-                    last.outcome_of_silence(ADDRESS, Millis(10_000), of_session.map(Millis));
+                let outcome = last.outcome_of_silence(ADDRESS, Millis(10_000), Some(&sessions));
                 assert_eq!(&outcome, expected, "{own:?} {of_session:?}");
             }
+        }
+    }
+
+    #[test]
+    fn silence_fails_again_only_if_the_target_has_stopped_answering() {
+        for (case, answered, retried, is_back, fails) in [
+            ("has ended", Some(9_000), 9_450, false, true),
+            ("has restarted", Some(9_000), 9_450, true, false),
+            ("was not asked again", Some(9_000), 9_400, false, false),
+            ("seldom answers", Some(7_000), 9_450, false, false),
+            ("never answers", None, 9_450, false, false),
+        ] {
+            let (mut last, sessions) = (LastRuns::default(), UdpHistory::default());
+            let mut run = |at| last.outcome_of_silence(ADDRESS, Millis(at), Some(&sessions));
+            if let Some(at) = answered {
+                sessions.note_answer(Millis(at));
+            }
+            sessions.note_refusal(Millis(9_400));
+            sessions.retried.note(Millis(retried));
+            assert_eq!(run(9_500), Outcome::Failed(Failure::Refused), "{case}");
+            if is_back {
+                sessions.note_answer(Millis(9_900));
+            }
+            assert_eq!(matches!(run(10_000), Outcome::Failed(_)), fails, "{case}");
+            assert_eq!(run(10_500), Outcome::Passed, "{case}");
         }
     }
 

@@ -65,6 +65,9 @@ impl Session<Udp> {
         if client.has_data() {
             client.server.exchange.note_datagram(cx.now);
             self.note_activity(cx, cx.now); // restart the idle timeout for the new server
+            if is_refusing {
+                upstream.target.state.udp.retried.note(cx.now);
+            }
             if upstream.group.state().may_be_dead {
                 upstream.target.state.udp.note_session(cx.now);
             }
