@@ -4,16 +4,14 @@
 //! bytes, or the client does and gets their number back in eight bytes. All bytes are counted, and
 //! the ends of each piece that is read are compared with the expected bytes.
 
-use std::io::{Read, Write};
+use std::io::{PipeReader, Read, Write};
 use std::net::{Shutdown, SocketAddrV4, TcpListener, TcpStream};
 use std::sync::LazyLock;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use rustix::event::{PollFd, PollFlags, poll};
-use rustix::time::Timespec;
 use socket2::{Domain, Socket, Type};
 
 use crate::addresses::{self, Addresses};
@@ -28,8 +26,6 @@ const PERIOD_BYTES: usize = 65_521;
 const COMPARED_BYTES: usize = 32;
 /// A transfer without progress for this long hangs.
 const HANG_TIMEOUT: Duration = Duration::from_secs(15);
-/// How often the accepting thread checks whether to end.
-const ACCEPT_TICK: Duration = Duration::from_millis(20);
 
 /// One period of the stream plus one piece, so that a piece can start anywhere in the period.
 static STREAM: LazyLock<Vec<u8>> = LazyLock::new(|| {
@@ -70,9 +66,9 @@ impl<'a> Bulk<'a> {
 
     /// Transfers `bytes` over several connections at once. Returns how many of them failed.
     pub fn transfer(&self, direction: Direction, bytes: u64) -> anyhow::Result<u64> {
-        let over = AtomicBool::new(false);
+        let (stop, keep_serving) = std::io::pipe().context("create a pipe")?;
         thread::scope(|scope| {
-            let servers = scope.spawn(|| serve(&self.listeners, &over, serve_one));
+            let servers = scope.spawn(|| serve(&self.listeners, &stop, serve_one));
             let flows: Vec<_> = (0..FLOWS)
                 .map(|nth| {
                     let share = bytes / FLOWS + u64::from(nth < bytes % FLOWS);
@@ -86,7 +82,7 @@ impl<'a> Bulk<'a> {
                     failed += 1;
                 }
             }
-            over.store(true, Ordering::Relaxed);
+            drop(keep_serving);
             servers
                 .join()
                 .expect("the servers' thread does not panic")?;
@@ -125,20 +121,19 @@ pub fn listeners(addresses: &Addresses) -> anyhow::Result<Vec<TcpListener>> {
     addresses.backends().map(addresses::listener).collect()
 }
 
-/// Accepts and serves connections until `over` is set.
+/// Accepts and serves connections until the other end of the pipe `stop` is closed.
+///
+/// The pipe wakes this thread at once. A timer would round up the measured time of each transfer.
 pub fn serve(
     listeners: &[TcpListener],
-    over: &AtomicBool,
+    stop: &PipeReader,
     handle: fn(&TcpStream) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
-    let tick = Timespec::try_from(ACCEPT_TICK).context("a time-out")?;
-    let mut watched: Vec<_> = listeners
-        .iter()
-        .map(|listener| PollFd::new(listener, PollFlags::IN))
-        .collect();
+    let mut watched = vec![PollFd::new(stop, PollFlags::IN)];
+    watched.extend(listeners.iter().map(|it| PollFd::new(it, PollFlags::IN)));
     thread::scope(|scope| {
-        while !over.load(Ordering::Relaxed) {
-            poll(&mut watched, Some(&tick)).context("wait for connections")?;
+        while watched[0].revents().is_empty() {
+            poll(&mut watched, None).context("wait for connections")?;
             for listener in listeners {
                 // Some connections only test whether the balancer listens, and send nothing.
                 while let Ok((stream, _)) = listener.accept() {

@@ -4,10 +4,8 @@
 //! Loopback hides that, and so does a steady download, for which the balancer soon enlarges the buffer.
 
 use std::fs::File;
-use std::io::{Read, Write};
+use std::io::{PipeWriter, Read, Write};
 use std::net::{SocketAddrV4, TcpStream};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{sleep, spawn};
 use std::time::{Duration, Instant};
 
@@ -47,7 +45,7 @@ pub fn check_link() -> anyhow::Result<()> {
 pub struct Far {
     pool: Vec<TcpStream>,
     next_fetch: Instant,
-    stop_servers: Arc<AtomicBool>,
+    _keep_serving: PipeWriter,
     _link: FarLink,
     hosts: [Host; 2],
 }
@@ -75,13 +73,12 @@ impl Far {
             near.ip(format!("route add {server} dev far table local"));
         }
         let listeners = far.run(move || bulk::listeners(&addresses))?;
-        let stop_servers = Arc::new(AtomicBool::new(false));
-        let stop = Arc::clone(&stop_servers);
+        let (stop, keep_serving) = std::io::pipe().context("create a pipe")?;
         spawn(move || bulk::serve(&listeners, &stop, answer_requests));
         Ok(Far {
             pool: Vec::new(),
             next_fetch: Instant::now(),
-            stop_servers,
+            _keep_serving: keep_serving,
             _link: link,
             hosts: [near, far],
         })
@@ -125,12 +122,6 @@ impl Far {
             cost: median(times.iter().map(|time| time.as_nanos() as f64)),
             ..measurement.end(times.len() as f64, 0)?
         })
-    }
-}
-
-impl Drop for Far {
-    fn drop(&mut self) {
-        self.stop_servers.store(true, Ordering::Relaxed);
     }
 }
 
