@@ -15,7 +15,9 @@ use crate::util::clock::Millis;
 const PACED_FROM: u64 = 12 * 1024;
 /// The size of the reads until the options are set. The kernel's first enlargement grows with the square of
 /// the bytes read: to about 0.5 MB after `PACED_FROM` and one such read, but to 4 MB after 128 KiB.
-pub const UNPACED_READ: usize = 32 * 1024;
+/// The size exceeds loopback's first segment of 32 KiB. After a first write of only one segment,
+/// a local receiver's buffer stays small, and its download is a tenth slower.
+pub const UNPACED_READ: usize = 33 * 1024;
 /// The size of the reads for a receiver that has not proved fast. Smaller reads make short, fast transfers more expensive.
 const SMALLEST_READ: usize = 256 * 1024;
 /// The receiver's speed is measured each time that it has taken this many full reads. Fewer would fit into its buffers.
