@@ -97,11 +97,10 @@ fn a_crashed_server_is_taken_out_although_its_check_gets_no_icmp_error() {
         let clients = Vec::from_iter((0..8).map(|number| scene.client(number, PORT)));
         assert!(clients.iter().all(|it| it.ask() == "far"));
         drop(server);
-        let ask_all = || clients.iter().for_each(|it| it.send(WHO));
-        ask_all();
-        eventually("it refuses", || !proxy.log.sessions().is_empty());
-        std::thread::sleep(Duration::from_millis(100)); // the clients' timeout
-        ask_all();
+        eventually("the clients' retries take the server out", || {
+            clients.iter().for_each(|it| it.send(WHO));
+            proxy.log.text().contains("Up -> Draining")
+        });
         let line = wait_change(&proxy, 0, 0, "Up -> Draining");
         assert!(line.contains("refused"), "{line}");
     });
