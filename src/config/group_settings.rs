@@ -4,6 +4,8 @@ use std::net::IpAddr;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
 use super::choices::{FallAction, OnDisabled, Protocol, ProxyHeader, SEND_PROXY, UdpHeader};
 use super::client_key::{ClientPattern, Closeness};
 use super::healthchecks::HealthCheck;
@@ -20,9 +22,7 @@ use super::value::{self, Setting, Show, Value};
 
 /// The id of a group in this node's configuration file, such as N in `[groups.N]`. The stick table
 /// refers to groups by a separate id, `StickId`.
-#[derive(
-    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize,
-)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct GroupId(pub u32);
 
 impl std::fmt::Display for GroupId {
@@ -48,18 +48,7 @@ pub(crate) enum Origin {
 }
 
 /// Whether the DNS name in `discover` still resolves to the address of a discovered group.
-#[derive(
-    Clone,
-    Copy,
-    Debug,
-    Default,
-    PartialEq,
-    Eq,
-    PartialOrd,
-    Ord,
-    serde::Serialize,
-    serde::Deserialize,
-)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Presence {
     #[default]
