@@ -73,8 +73,10 @@ impl LastTime {
 pub(crate) struct UdpHistory {
     answered: LastTime,
     refused: LastTime,
+    /// The last refusal that followed another, with no answer between them.
+    refused_again: LastTime,
     /// When a session last sent its first datagram to the target soon after a refusal.
-    pub retried: LastTime,
+    retried: LastTime,
     /// The number of sessions that have begun since the target's last answer, while the group was
     /// failing its checks. Counting stops at [`MAX_UNANSWERED_SESSIONS`].
     ignored: AtomicU32,
@@ -92,7 +94,14 @@ impl UdpHistory {
     }
 
     pub fn note_refusal(&self, now: Millis) {
+        if self.refused_at().is_some() {
+            self.refused_again.note(now);
+        }
         self.refused.note(now);
+    }
+
+    pub fn note_retry(&self, now: Millis) {
+        self.retried.note(now);
     }
 
     /// Counts a new session as unanswered so far. Call this only while the group fails its checks.
@@ -114,11 +123,13 @@ impl UdpHistory {
         refused.filter(|_| refused >= self.answered.get())
     }
 
-    /// Returns whether the target answered within twice `ICMP_GAP`, then refused a datagram, and
+    /// Returns whether the target answered within twice `ICMP_GAP`, then refused two datagrams, and
     /// then left a new session unanswered. A target that has restarted answers that session.
+    /// After a single refusal, the host still has ICMP errors left for the health check.
     pub fn has_stopped_answering(&self, now: Millis) -> bool {
         let is_ignored = |refused| self.retried.get() > Some(refused);
         self.refused_at().is_some_and(is_ignored)
+            && self.refused_again.get() >= self.answered_at()
             && self.answered_at().is_some_and(|at| now < at + ICMP_GAP * 2)
     }
 

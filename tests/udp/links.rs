@@ -97,8 +97,9 @@ fn a_crashed_server_is_taken_out_although_its_check_gets_no_icmp_error() {
         let clients = Vec::from_iter((0..8).map(|number| scene.client(number, PORT)));
         assert!(clients.iter().all(|it| it.ask() == "far"));
         drop(server);
-        eventually("the clients' retries take the server out", || {
-            clients.iter().for_each(|it| it.send(WHO));
+        clients.iter().for_each(|it| it.send(WHO));
+        eventually("retries from new ports take the server out", || {
+            scene.client(0, PORT).send(WHO);
             proxy.log.text().contains("Up -> Draining")
         });
         let line = wait_change(&proxy, 0, 0, "Up -> Draining");

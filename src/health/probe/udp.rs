@@ -170,20 +170,22 @@ mod tests {
 
     #[test]
     fn silence_fails_again_only_if_the_target_has_stopped_answering() {
-        for (case, answered, retried, is_back, fails) in [
-            ("has ended", Some(9_000), 9_450, false, true),
-            ("has restarted", Some(9_000), 9_450, true, false),
-            ("was not asked again", Some(9_000), 9_400, false, false),
-            ("seldom answers", Some(7_000), 9_450, false, false),
-            ("never answers", None, 9_450, false, false),
+        for (case, answered, refusals, retried, is_back, fails) in [
+            ("has ended", Some(9_000), 2, 9_450, false, true),
+            ("has restarted", Some(9_000), 2, 9_450, true, false),
+            ("answers late", Some(9_000), 1, 9_450, false, false),
+            ("was not asked again", Some(9_000), 2, 9_400, false, false),
+            ("seldom answers", Some(7_000), 2, 9_450, false, false),
+            ("never answers", None, 2, 9_450, false, false),
         ] {
             let (mut last, sessions) = (LastRuns::default(), UdpHistory::default());
             let mut run = |at| last.outcome_of_silence(ADDRESS, Millis(at), Some(&sessions));
+            sessions.note_refusal(Millis(1_000)); // the next answer cancels this refusal
             if let Some(at) = answered {
                 sessions.note_answer(Millis(at));
             }
-            sessions.note_refusal(Millis(9_400));
-            sessions.retried.note(Millis(retried));
+            (0..refusals).for_each(|_| sessions.note_refusal(Millis(9_400)));
+            sessions.note_retry(Millis(retried));
             assert_eq!(run(9_500), Outcome::Failed(Failure::Refused), "{case}");
             if is_back {
                 sessions.note_answer(Millis(9_900));

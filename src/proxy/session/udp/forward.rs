@@ -66,7 +66,7 @@ impl Session<Udp> {
             client.server.exchange.note_datagram(cx.now);
             self.note_activity(cx, cx.now); // restart the idle timeout for the new server
             if is_refusing {
-                upstream.target.state.udp.retried.note(cx.now);
+                upstream.target.state.udp.note_retry(cx.now);
             }
             if upstream.group.state().may_be_dead {
                 upstream.target.state.udp.note_session(cx.now);
