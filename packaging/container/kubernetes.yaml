@@ -99,7 +99,7 @@ spec:
               app: tcpffee
       containers:
         - name: tcpffee
-          image: tcpffee:0.5.0
+          image: tcpffee:0.5.1
           securityContext:
             readOnlyRootFilesystem: true
             allowPrivilegeEscalation: false

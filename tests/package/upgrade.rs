@@ -177,7 +177,7 @@ fn a_failed_upgrade_does_not_touch_the_process() {
     let (machine, package) = running_previous();
     let pid = machine.service_pid();
     let parts = Unpacked::new(&package);
-    parts.version("0.5.0-1");
+    parts.version("0.5.1-1");
     // This file belongs to another package, so dpkg rolls the upgrade back.
     std::fs::create_dir_all(parts.path("usr/bin")).unwrap();
     std::fs::write(parts.path("usr/bin/man"), "not ours").unwrap();
