@@ -33,7 +33,9 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 /// The versions whose state is kept here.
-const RELEASES: &[&str] = &["ee38d18", "43fe733", "cb4ee22", "8ec6f983", "99c97aae"];
+const RELEASES: &[&str] = &[
+    "ee38d18", "43fe733", "cb4ee22", "8ec6f983", "99c97aae", "2ded4346",
+];
 
 /// The address of all servers in the samples.
 const SERVERS: Ipv4Addr = Ipv4Addr::LOCALHOST;
