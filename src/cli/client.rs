@@ -30,7 +30,7 @@ pub(crate) fn send(state: &StateDir, command: Command) -> ExitCode {
 /// file.
 pub(super) struct RunningProcess {
     pid_paths: Vec<PathBuf>,
-    instance: Option<Instance>,
+    state: StateDir,
     /// The `--name` or `--state` option with which the user selected the process, as typed in a
     /// shell.
     options: Option<String>,
@@ -48,7 +48,7 @@ impl RunningProcess {
     pub fn new(state: &StateDir) -> RunningProcess {
         RunningProcess {
             pid_paths: state.running_pid_paths(),
-            instance: state.instance().cloned(),
+            state: state.clone(),
             options: match state {
                 StateDir::OfInstance(instance) => Some(format!("--name {instance}")),
                 StateDir::Folder(path) => Some(format!(
@@ -126,8 +126,11 @@ impl RunningProcess {
         if self.may_be_running() {
             return Failure::no_answer(command, error);
         }
-        let reason = match self.instance.as_ref().map(Instance::unit) {
+        let reason = match self.state.instance().map(Instance::unit) {
             Some(unit) => format!("{unit} is not running; see `systemctl status {unit}`"),
+            None if self.state.selects_main_unit() => {
+                format!("the service is not running; see `systemctl status tcpffee`\n  {error}")
+            }
             None => error.to_string(),
         };
         let mut failure = Failure::no_answer(command, reason);

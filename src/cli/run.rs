@@ -7,7 +7,9 @@ use std::time::Duration;
 use crate::cli::demo::{DemoError, DemoServers};
 use crate::cli::{self, Exit};
 use crate::cluster::{self, identity::NodeIdError};
-use crate::config::{self, Checked, Environment, Problems, StateDir, StateDirError};
+use crate::config::{
+    self, Checked, DefaultsWatch, Environment, Problems, StateDir, StateDirError, pid_link,
+};
 use crate::control::MAX_PENDING_ORDERS;
 use crate::control::order::{Order, PendingOrder};
 use crate::control::pid_file::{PidFile, PidFileError};
@@ -55,6 +57,9 @@ fn start_from_file(
     old: Option<&mut OldProcess>,
 ) -> Result<Option<Supervisor>, Failure> {
     let mut environment = state.environment()?;
+    environment.pid_path =
+        pid_link::substitute_for(environment.pid_path()).or(environment.pid_path);
+    let defaults = DefaultsWatch::new(state, old.is_some().then(|| environment.pid_path()));
     let config_path = config_path.unwrap_or_else(|| environment.config_path.clone());
     let config_stamp = config::FileStamp::of(&config_path);
     let mut loaded = config::read_at_start(&config_path, &environment)?;
@@ -80,6 +85,7 @@ fn start_from_file(
     let start = Launch {
         program: Some(Program::of_this_process()),
         config_stamp,
+        defaults,
         ..prepare(
             loaded,
             environment.clone(),
@@ -180,6 +186,7 @@ fn prepare(
         environment,
         config_path: Some(config_path),
         config_stamp: None,
+        defaults: None,
         service_manager: service_manager.clone(),
         orders,
         program: None,

@@ -47,10 +47,19 @@ pub fn form(groups: &mut [FormTarget<'_>], yes: bool, reply: Reply) {
                 started += 1;
                 ("forming a new cluster from this node", plan.lines())
             }
-            FormResult::Refused(plan) => {
-                left_over += usize::from(!is_working_or_forming(&plan));
-                ("no cluster can be formed from this node", plan.lines())
-            }
+            FormResult::Refused(plan) => match plan.start {
+                Err(reason @ CannotForm::HasLeader { .. }) => (
+                    "works already, and stays as it is",
+                    vec![reason.to_string()],
+                ),
+                Err(reason @ CannotForm::InProgress) => {
+                    ("is forming already", vec![reason.to_string()])
+                }
+                _ => {
+                    left_over += 1;
+                    ("no cluster can be formed from this node", plan.lines())
+                }
+            },
             FormResult::NoAnswer(reason) => {
                 left_over += 1;
                 ("no answer", vec![reason])
@@ -82,13 +91,6 @@ pub fn form(groups: &mut [FormTarget<'_>], yes: bool, reply: Reply) {
             }
         }
     }
-}
-
-fn is_working_or_forming(plan: &FormPlan) -> bool {
-    matches!(
-        plan.start,
-        Err(CannotForm::InProgress | CannotForm::HasLeader { .. })
-    )
 }
 
 impl FormCluster for RaftMember {
@@ -297,10 +299,7 @@ mod tests {
         let answer = answer(&mut groups, true);
         assert_eq!((answer.kind, answer.exit), (ResponseKind::Failed, 1));
         let text = answer.lines.join("\n");
-        assert!(
-            text.contains("stick table: no cluster can be formed from this node"),
-            "{text}"
-        );
+        assert!(text.contains("stick table: is forming already"), "{text}");
         assert!(text.contains("a cluster is being created"), "{text}");
     }
 
@@ -333,6 +332,10 @@ mod tests {
             ];
             let answer = answer(&mut groups, true);
             assert_eq!(answer.exit, exit, "{:?}", answer.lines);
+            let text = answer.lines.join("\n");
+            for failure in ["no cluster can be formed", "not possible"] {
+                assert_eq!(text.contains(failure), exit != 0, "{text}");
+            }
         }
     }
 

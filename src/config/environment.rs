@@ -9,6 +9,7 @@ use super::choices::nearest;
 use super::defaults_file::DefaultsFile;
 use super::key_type::KeyType;
 use super::mac_address::MacAddress;
+use super::pid_link::UNIT_PID_PATH;
 use super::problems::{Fault, Place, Problem, Problems, Severity};
 use super::text::OddCharacter;
 use super::unknown_names::unknown_variable;
@@ -26,9 +27,6 @@ pub const MAX_SLICE_END: usize = 4096;
 
 /// The file that sets the environment variables of the systemd service.
 pub const DEFAULTS_FILE: &str = "/etc/default/tcpffee";
-
-/// The PID file of the systemd service that the Debian package installs.
-const SERVICE_PID_PATH: &str = "/run/tcpffee/tcpffee.pid";
 
 /// The variables whose paths default to the state folder, if a state folder is set.
 const STATE_FILES: [Variable; 4] = [
@@ -89,7 +87,7 @@ impl Environment {
     /// return are read from `file`.
     ///
     /// # Errors
-    /// Fails like [`Environment::from_vars`], and also for invalid lines in `file`.
+    /// Fails like [`Environment::from_vars`].
     pub fn for_subcommand_from(
         vars: impl Fn(&str) -> Option<OsString>,
         file: &Path,
@@ -133,17 +131,23 @@ pub fn running_pid_paths_from(
     vars: impl Fn(&str) -> Option<OsString>,
     file: &Path,
 ) -> Vec<PathBuf> {
+    pid_paths(vars, &DefaultsFile::read(file))
+}
+
+pub(super) fn pid_paths(
+    vars: impl Fn(&str) -> Option<OsString>,
+    file: &DefaultsFile,
+) -> Vec<PathBuf> {
     if let Some((path, ())) = lookup(&PID_PATH, |name| Some((vars(name)?, ()))) {
         return vec![path.into()];
     }
-    let file = DefaultsFile::read(file);
     if let Some((path, _)) = file.get(PID_PATH.name).filter(|(path, _)| !path.is_empty()) {
         return vec![path.into()];
     }
     // If the defaults file sets a state folder, try that folder first. Always try the usual paths
     // too, because the systemd unit sets its own PID path, which overrides the state folder.
     let in_state_dir = lookup(&PID_PATH, |name| file.get(name)).map(|(path, _)| path.into());
-    let usual = [SERVICE_PID_PATH, PID_PATH.default].map(PathBuf::from);
+    let usual = [UNIT_PID_PATH, PID_PATH.default].map(PathBuf::from);
     in_state_dir.into_iter().chain(usual).collect()
 }
 

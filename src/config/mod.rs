@@ -34,6 +34,7 @@ mod load; // reads a file into validated settings
 mod mac_address; // the ids of nodes
 pub(crate) mod peer_settings; // the settings of peers
 mod peers; // finds this node's own entry among the `[[peers]]`
+pub(crate) mod pid_link; // the link /run/tcpffee.pid to the unit's PID file
 mod port_targets; // stores a group's targets as port ranges
 mod portmap; // parses and shows a group's `portmap`
 mod problems; // errors and warnings, with their position in the file
@@ -64,6 +65,7 @@ pub use choices::{
 };
 pub(crate) use client_key::Closeness;
 pub use client_key::{ClientKey, ClientPattern, KeyRegex, MessagePart};
+pub(crate) use defaults_file::DefaultsWatch;
 pub(crate) use diff::changes;
 pub use diff::{Change, Changes};
 pub use environment::{Environment, MAX_SLICE_END};

@@ -52,6 +52,13 @@ impl RaftSockets {
         self
     }
 
+    /// Returns whether `table` sets any of the four sockets by its own key.
+    pub(super) fn has_key_in(table: &Table<'_>) -> bool {
+        RaftSockets::KEYS
+            .iter()
+            .any(|key| table.get(key.pattern).is_some())
+    }
+
     /// Returns each socket's address together with the name of its configuration key.
     pub fn with_keys(&self) -> [(&'static str, SocketAddr); 4] {
         let sockets = [
@@ -83,17 +90,10 @@ impl ProcessSettings {
     }
 
     /// Returns the configuration keys that bind Raft sockets to a loopback address, where other
-    /// hosts cannot reach them. Returns only `raft_bind_addr` if all four sockets take their
-    /// address from it.
+    /// hosts cannot reach them. Returns only `raft_bind_addr` if the file sets no socket by its own key.
     pub fn keys_on_loopback(&self) -> Vec<&'static str> {
         let keys = self.raft_sockets.on_loopback();
-        let sockets = self.raft_sockets.with_keys();
-        let mut addresses = sockets
-            .iter()
-            .map(|(_, socket)| (socket.ip(), socket.port()));
-        let are_defaults =
-            addresses.all(|(ip, port)| ip == self.raft_bind_addr && (2341..=2344).contains(&port));
-        if are_defaults && !keys.is_empty() {
+        if !self.has_raft_socket_key && !keys.is_empty() {
             vec!["raft_bind_addr"]
         } else {
             keys

@@ -169,6 +169,8 @@ settings! {
     and {
         /// The addresses of the four sockets on which this node listens for its peers.
         raft_sockets: RaftSockets = RaftSockets::read(table)?.at(raft_bind_addr?, table);
+        /// Whether the file has a `raft_*_bind_socket` key, which overrides `raft_bind_addr`.
+        has_raft_socket_key: bool = RaftSockets::has_key_in(table);
         /// Whether this node's `[[peers]]` entry has `witness = true`. A witness has no ports and
         /// no groups.
         is_witness: bool = is_witness;

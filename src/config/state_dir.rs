@@ -9,9 +9,10 @@ use std::str::FromStr;
 use std::{env, fmt, io};
 
 use super::defaults_file::DefaultsFile;
-use super::environment::{DEFAULTS_FILE, Environment, Sources, running_pid_paths_from};
+use super::environment::{DEFAULTS_FILE, Environment, Sources, pid_paths};
+use super::pid_link;
 use super::problems::Problems;
-use super::variables::{CONFIG_PATH, STATE_DIR};
+use super::variables::{CONFIG_PATH, PID_PATH, STATE_DIR};
 
 /// The permissions of a new state folder. As in the Debian package, only the owner and the group
 /// have access.
@@ -159,11 +160,31 @@ impl StateDir {
         }
     }
 
+    /// Returns the path of the file that has the variables of the systemd unit.
+    pub(super) fn defaults_file(&self) -> PathBuf {
+        self.instance()
+            .map_or(DEFAULTS_FILE.into(), Instance::defaults_file)
+    }
+
     fn sources_for_subcommand(&self) -> Sources<'_> {
-        let file = self
-            .instance()
-            .map_or(DEFAULTS_FILE.into(), Instance::defaults_file);
-        self.sources(Some(DefaultsFile::read(&file)))
+        self.sources(Some(DefaultsFile::read(&self.defaults_file())))
+    }
+
+    /// Returns whether the main systemd unit is installed, and the command line and the environment
+    /// select no other process.
+    pub(crate) fn selects_main_unit(&self) -> bool {
+        let has_unit = |folder| {
+            Path::new(folder)
+                .join("systemd/system/tcpffee.service")
+                .exists()
+        };
+        self.instance().is_none()
+            && self
+                .sources(None)
+                .path(&PID_PATH)
+                .is_none_or(|it| pid_link::is_link(&it))
+            && Path::new("/run/systemd/system").exists()
+            && ["/etc", "/lib", "/usr/lib"].into_iter().any(has_unit)
     }
 
     /// Reads and validates this process's environment variables, for `tcpffee run`.
@@ -193,10 +214,24 @@ impl StateDir {
 
     /// Returns the paths at which the running process may have its PID file, the likeliest first.
     pub fn running_pid_paths(&self) -> Vec<PathBuf> {
-        match self.instance() {
-            Some(instance) => vec![instance.pid_path()],
-            None => running_pid_paths_from(|name| self.variable(name), Path::new(DEFAULTS_FILE)),
+        if let Some(instance) = self.instance() {
+            return vec![instance.pid_path()];
         }
+        // Try both readings of the defaults file: systemd or a shell script may have started the process.
+        let file = DefaultsFile::read(&self.defaults_file());
+        let configured = [&file, &file.as_systemd_reads_it()]
+            .map(|file| pid_paths(|name| self.variable(name), file));
+        let mut paths = Vec::new();
+        for path in configured
+            .into_iter()
+            .flatten()
+            .flat_map(pid_link::real_paths)
+        {
+            if !paths.contains(&path) {
+                paths.push(path);
+            }
+        }
+        paths
     }
 
     /// Returns the folders that [`StateDir::create`] creates: the state folder if one is set, and

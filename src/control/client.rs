@@ -67,7 +67,7 @@ pub(crate) enum RequestError {
         pid: Option<u32>,
     },
     /// A PID file exists but cannot be read.
-    #[error("cannot read the PID file {path}: {error}")]
+    #[error("cannot read the PID file {path}: {error}{}", remedy(.error))]
     Unreadable {
         /// The path of the unreadable PID file.
         path: PathBuf,

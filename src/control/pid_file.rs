@@ -14,6 +14,8 @@ use std::{process, thread};
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 
+use crate::config::pid_link;
+
 /// How long to retry locking the PID file. Retries are needed because [`look`] takes the lock
 /// briefly.
 const LOCK_TIMEOUT: Duration = Duration::from_millis(500);
@@ -200,14 +202,14 @@ impl Drop for PidFile {
     fn drop(&mut self) {
         // Remove the file before the lock is released. In the opposite order, a new process could
         // lock the file in between, and this process would then remove the new process's PID file.
-        if self.is_own
-            && is_still_at(&self.file, &self.path)
-            && let Err(error) = fs::remove_file(&self.path)
-        {
-            log::warn!(
-                "cannot remove the PID file {}: {error}",
-                self.path.display()
-            );
+        if self.is_own && is_still_at(&self.file, &self.path) {
+            match fs::remove_file(&self.path) {
+                Ok(()) => pid_link::restore(&self.path),
+                Err(error) => log::warn!(
+                    "cannot remove the PID file {}: {error}",
+                    self.path.display()
+                ),
+            }
         }
     }
 }
@@ -266,6 +268,7 @@ pub fn look(path: &Path) -> io::Result<Holder> {
 }
 
 fn open(path: &Path) -> io::Result<File> {
+    pid_link::remove(path)?;
     OpenOptions::new()
         .read(true)
         .write(true)

@@ -32,6 +32,7 @@ impl Supervisor {
             environment: start.environment,
             config_path: start.config_path,
             config_stamp: None,
+            defaults: None,
             service_manager: start.service_manager,
             orders: private_sender(start.orders),
             program: start.program,

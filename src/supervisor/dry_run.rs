@@ -89,6 +89,7 @@ impl Supervisor {
         warnings.extend_from_slice(update.warnings());
         warnings.extend(old.groups.iter().filter_map(ending_order));
         warnings.extend(new.warnings());
+        warnings.extend(self.changed_variables());
         let mut lines = Vec::from_iter(
             diff.changed
                 .iter()

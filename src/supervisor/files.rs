@@ -161,13 +161,15 @@ pub(super) fn unwritable(
 ) -> Vec<String> {
     let (pid, raft) = (environment.pid_path(), &environment.raft_path);
     // If the PID path is a symbolic link, check its target. The target's folder must exist, because
-    // the start does not create it.
+    // the start does not create it. The package's link is replaced instead of followed.
     let linked = pid
         .read_link()
         .map(|to| state_file::directory(pid).join(to));
     let (pid, pid_folder) = match &linked {
-        Ok(target) => (&**target, pid_folder.and(Some(Folder::MustExist))),
-        Err(_) => (pid, pid_folder),
+        Ok(target) if !crate::config::pid_link::is_link(pid) => {
+            (&**target, pid_folder.and(Some(Folder::MustExist)))
+        }
+        _ => (pid, pid_folder),
     };
     let mut files = Vec::from_iter(pid_folder.map(|folder| ("TCPFFEE_PID_PATH", pid, folder)));
     let table = &environment.stick_table_save_path;

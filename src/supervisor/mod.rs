@@ -97,6 +97,7 @@ pub struct Supervisor {
     /// saved.
     statistics_server: stats::Server,
     environment: Environment,
+    defaults: Option<crate::config::DefaultsWatch>,
     config_path: Option<PathBuf>,
     service_manager: ServiceManager,
     /// The statistics server's listening socket, kept so that an upgrade can pass it to the new

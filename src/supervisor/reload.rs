@@ -37,9 +37,13 @@ impl Supervisor {
         match result {
             Ok(Reloaded {
                 changes,
-                renumbering,
+                mut renumbering,
             }) => {
+                let variables = self.changed_variables();
                 let summary = match changes.len() {
+                    0 if variables.is_some() => {
+                        "configuration read again: only variables have changed".to_owned()
+                    }
                     0 => "configuration read again: nothing has changed".to_owned(),
                     count => format!(
                         "configuration reloaded: {}, generation {}",
@@ -47,6 +51,7 @@ impl Supervisor {
                         self.proxy.in_force().number
                     ),
                 };
+                renumbering.warnings.extend(variables);
                 log::info!("{summary}");
                 for change in &changes {
                     log::info!("  {change}");
@@ -82,6 +87,13 @@ impl Supervisor {
                 reply.failed(summary, reasons);
             }
         }
+    }
+
+    /// Returns a warning if `/etc/default/tcpffee` has changes, which a reload does not apply.
+    pub(super) fn changed_variables(&self) -> Option<String> {
+        // Exempt the read from the watchdog. A hanging disk must not get the process killed.
+        let _busy = self.watched.busy(std::time::Duration::MAX);
+        self.defaults.as_ref()?.warning()
     }
 
     fn note_reload(&self, is_refused: bool, summary: &str, lines: &[String]) {

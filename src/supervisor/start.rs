@@ -50,6 +50,8 @@ pub(crate) struct Launch {
     /// The configuration file's metadata, taken just before the file was read. A later difference
     /// shows that the file was edited.
     pub config_stamp: Option<crate::config::FileStamp>,
+    /// Notices edits of `/etc/default/tcpffee`. `None` if that file is not meant for this process.
+    pub defaults: Option<crate::config::DefaultsWatch>,
     /// The connection to systemd, which is notified of the start, the stop and every reload.
     pub service_manager: ServiceManager,
     /// The sending end of the supervisor's command queue, for use by the control socket.

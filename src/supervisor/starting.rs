@@ -319,6 +319,7 @@ impl<'a> Starting<'a> {
             statistics,
             statistics_server: listening.statistics_server,
             environment: start.environment.clone(),
+            defaults: start.defaults.clone(),
             config_path: start.config_path.clone(),
             service_manager: start.service_manager.clone(),
             statistics_listener: listening.statistics_listener,

@@ -555,19 +555,45 @@ fn the_explorer_lists_the_paths_and_sends_requests() {
         );
         browser.wait_until(&format!("the explorer shows {path}"), &shown);
     }
-    let mark = "for (const block of document.querySelectorAll('.opblock')) { if (block.querySelector('.opblock-summary-path').textContent.replace(/\\u200b/g, '') === '/api/v1/health') block.id = 'tried'; }";
-    browser.evaluate(mark);
-    browser.click("#tried .opblock-summary-control");
-    browser.click("#tried .try-out__btn");
-    browser.click("#tried .execute");
-    browser.wait_text(
-        "#tried .live-responses-table tbody .response-col_status",
-        "200",
-    );
-    browser.wait_text(
-        "#tried .live-responses-table tbody .response-col_description",
-        "\"ok\"",
-    );
+    execute(&mut browser, "/api/v1/health", "\"ok\"");
     assert_eq!(browser.failed_answers(), Vec::<String>::new());
     assert_clean(&mut browser, &fleet);
+}
+
+/// Executes a path in the explorer with unchanged parameters, and waits for `words` in the answer.
+fn execute(browser: &mut Browser, path: &str, words: &str) {
+    let block = format!(".opblock:has([data-path=\"{path}\"])");
+    for button in [".opblock-summary-control", ".try-out__btn", ".execute"] {
+        browser.click(&format!("{block} {button}"));
+    }
+    let answer = format!("{block} .live-responses-table tbody .response-col");
+    browser.wait_text(&format!("{answer}_status"), "200");
+    browser.wait_text(&format!("{answer}_description"), words);
+    let url = browser.text(&format!("{block} .request-url pre"));
+    assert!(url.ends_with(path), "{url}");
+}
+
+#[test]
+#[ignore = "needs chromium"]
+fn every_list_of_the_explorer_shows_its_entries_if_executed_unchanged() {
+    let mut browser = open();
+    let mut fleet = Fleet::new(1);
+    let [served, failed] = [0, 1].map(|it| fleet.block.client(it));
+    fleet.settings = fleet.settings.check(0, "fall_action = 'Up'");
+    let _proxy = Proxy::start(&fleet.settings);
+    let _held = client::greet(served, fleet.listener(5280)).unwrap();
+    fleet.backends[0].stop_listening();
+    client::expect_reset(failed, fleet.listener(5280));
+    browser.go(&format!("http://{}/ui/v1/", server(&fleet)));
+    for (list, words) in [
+        ("stick_table", &*served.to_string()),
+        ("connections", &served.to_string()),
+        ("failures", &failed.to_string()),
+        ("events", "ready"),
+        ("groups", "5280"),
+        ("healthchecks", "5280"),
+        ("services", "5280"),
+    ] {
+        execute(&mut browser, &format!("/api/v1/{list}"), words);
+    }
 }

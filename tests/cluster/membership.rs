@@ -187,7 +187,7 @@ fn cluster_form_right_after_a_loss_succeeds_only_if_both_logs_work() {
             let plan = cluster.node(survivor).subcommand(&["cluster", "form"]).text;
             ["stick table", "health checks"]
                 .iter()
-                .all(|log| plan.contains(&format!("{log}: no cluster can be formed")))
+                .all(|log| plan.contains(&format!("{log}: works already")))
         });
         assert_known(&mut cluster, &known, &[survivor]);
     }

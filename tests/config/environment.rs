@@ -165,7 +165,7 @@ fn commands_read_the_defaults_file_for_unset_variables() {
     let path = dir.path().join("default");
     std::fs::write(
         &path,
-        "# the service's\nexport TCPFFEE_PID_PATH=\"/run/x/y.pid\"\nTCPFFEE_CONFIG_PATH='/c d'\n\
+        "# the service's\nTCPFFEE_PID_PATH=\"/run/x/y.pid\"\nTCPFFEE_CONFIG_PATH='/c d'\n\
          TCPFFEE_KEYTYPE=IP\nOTHER=1\n",
     )
     .unwrap();
@@ -201,7 +201,10 @@ fn errors_in_the_defaults_file_have_their_line() {
     assert_eq!(
         lines(&problems.0),
         [
-            format!("{file}:3:1: expected NAME=value"),
+            format!(
+                "{file}:3:1: warning: systemd ignores this line; expected NAME=value, with a name of \
+                 letters, digits and underscores"
+            ),
             format!(
                 "{file}:2:1: TCPFFEE_KEY_TYPE: found \"MAC\", expected one of IP, \
                  IP_WITH_FIRST_MESSAGE_SLICE, FIRST_MESSAGE_SLICE, NONE"

@@ -7,7 +7,7 @@ use tcpffee::config::{FallAction, GroupId, HttpMethod, Loaded, MacAddress};
 use crate::config::fixtures::{lines, load, load_in, valid, with_slice};
 
 /// The keys and values of the original project's example.
-const ORIGINAL: &str = r#"
+pub const ORIGINAL: &str = r#"
 # Where clients come in.
 bind_addr = "0.0.0.0"
 ports = [ 5280, 5281, 5282 ]
@@ -110,7 +110,9 @@ fn the_example_of_the_original_project_loads_unchanged() {
     let has = |part: &str| warnings.iter().any(|warning| warning.contains(part));
     assert!(has("read as 00:00:00:00:00:01"), "{warnings:#?}");
     assert!(
-        has("hostname.domain cannot reach this node"),
+        has(
+            "hostname.domain cannot reach this node: raft_healthchecks_logs_bind_socket, raft_stick"
+        ) && !has("raft_bind_addr"),
         "{warnings:#?}"
     );
     assert!(

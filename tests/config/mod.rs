@@ -8,7 +8,7 @@ mod environment;
 mod example;
 pub mod fixtures;
 mod groups_and_peers;
-mod load;
+pub mod load;
 mod malformed;
 pub mod man;
 mod protocol_checks;

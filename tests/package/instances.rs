@@ -17,9 +17,11 @@ fn the_template_differs_from_the_main_unit_only_by_the_name() {
     for name in ["@%i", " --name=%i", " (%i)"] {
         template = template.replace(name, "");
     }
-    // `--name` sets the PID file of an instance.
-    let pid_file = "Environment=TCPFFEE_PID_PATH=/run/tcpffee/tcpffee.pid\n";
-    assert_eq!(template, main.replace(pid_file, ""));
+    // `--name` sets the PID file of an instance, and no link leads to that file.
+    let common = main
+        .lines()
+        .filter(|it| !it.contains("tcpffee.pid") && !it.contains("run-files"));
+    assert_eq!(Vec::from_iter(template.lines()), Vec::from_iter(common));
 }
 
 #[test]

@@ -307,6 +307,14 @@ impl Machine {
         });
     }
 
+    /// Sends SIGUSR1 through `/run/tcpffee.pid`, and waits until the service has read its file.
+    pub fn reload_by_signal(&self) {
+        let reloads = || self.journal().matches(": configuration re").count();
+        let before = reloads();
+        self.ok("kill -USR1 $(cat /run/tcpffee.pid)");
+        eventually("the service has reloaded", || reloads() > before);
+    }
+
     /// The log of the service.
     pub fn journal(&self) -> String {
         self.ok("journalctl --sync && journalctl --unit tcpffee --output cat --no-pager")

@@ -38,7 +38,8 @@ fn the_tarball_installs_upgrades_and_removes() {
         "man --where tcpffee tcpffee.toml && test -x /etc/needrestart/restart.d/tcpffee.service",
     );
     machine.replace("/etc/tcpffee/tcpffee.toml", "5282]", "80, 5283]");
-    machine.ok("systemctl reload tcpffee");
+    machine.reload_by_signal();
+    machine.ok("systemctl reload tcpffee && rm /run/tcpffee.pid");
 
     let (stream, pid) = (machine.connect(5280), machine.service_pid());
     assert_eq!(machine.ok(&format!("stat -c %U /proc/{pid}")), "tcpffee\n");
@@ -46,10 +47,12 @@ fn the_tarball_installs_upgrades_and_removes() {
     assert!(!output.contains("tcpffee: "), "{output}");
     assert_ne!(machine.service_pid(), pid);
     client::exchange(&stream, b"no cut").unwrap();
+    machine.reload_by_signal();
     machine.reboot();
+    machine.reload_by_signal();
     machine.ask(1, 5280).unwrap();
 
-    machine.ok("/root/tcpffee-*/install --remove");
+    machine.ok("/root/tcpffee-*/install --remove && test ! -L /run/tcpffee.pid");
     assert!(machine.ask(1, 5280).is_err());
     assert!(machine.ok(files) == before, "files are left, or missing");
     assert!(machine.read("/etc/tcpffee/tcpffee.toml").contains("5283"));

@@ -92,7 +92,7 @@ pub struct AgreedState {
     pub max_entries: u64,
     /// What happens to a new client if the stick table is full: `refuse` or `evict`.
     pub full: String,
-    /// Number of server groups in the cluster.
+    /// Number of server groups in the nodes' files. `groups` also lists removed groups that still have sticks.
     pub groups_total: u64,
     /// Number of groups that take new clients.
     pub groups_taking_new: u64,
@@ -221,7 +221,11 @@ impl AgreedState {
             expiration_seconds: agreed.expiration_ms as f64 / 1_000.0,
             max_entries: agreed.max_entries,
             full: agreed.full.to_string(),
-            groups_total: agreed.groups.len() as u64,
+            groups_total: agreed
+                .groups
+                .keys()
+                .filter(|&&id| agreed.is_configured(id))
+                .count() as u64,
             groups_taking_new: taking_new.count() as u64,
             groups_left_out: (agreed.groups.len() - groups.len()) as u64,
             groups,

@@ -26,9 +26,9 @@ use crate::stick_table::{AddressFilter, Cursor};
             description = "Most connections on the page; 100 by default"),
         ("after" = Option<String>, Query, pattern = "^[0-9]{1,19}$",
             description = "`next` of the previous page"),
-        ("group" = Option<String>, Query, example = "0",
+        ("group" = Option<String>, Query,
             description = "Only connections of the group with this id or name"),
-        ("ip" = Option<String>, Query, example = "192.0.2.77",
+        ("ip" = Option<String>, Query,
             description = "Only connections from this address or network (`192.0.2.0/24`)"),
     ),
     responses((status = 200, description = "A page of connections", body = ConnectionPage), Refused, Busy)))]

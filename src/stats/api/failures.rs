@@ -23,7 +23,7 @@ use crate::util::event_log::Timestamp;
 #[cfg_attr(test, utoipa::path(get, path = "/api/v1/failures", tag = "node",
     params(
         ("limit" = Option<u32>, Query, minimum = 1, maximum = 1000, description = "Most failures; 100 by default"),
-        ("ip" = Option<String>, Query, example = "192.0.2.77",
+        ("ip" = Option<String>, Query,
             description = "Only failures of this address or network (`192.0.2.0/24`)"),
     ),
     responses((status = 200, description = "The failures", body = Failures), Refused, Busy)))]

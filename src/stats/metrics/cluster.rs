@@ -210,7 +210,7 @@ const NODE: &[Metric<ClusterNode>] = &[
     ),
     gauge(
         "tcpffee_cluster_groups",
-        "Groups that the cluster knows.",
+        "Groups in the files of the cluster's nodes.",
         |node, out| out.value(node.agreed.groups_total),
     ),
     gauge(

@@ -91,6 +91,11 @@ impl Agreed {
         group.is_some_and(|group| group.status.is_usable())
     }
 
+    /// Returns whether the group is in the file of a member that was not declared absent.
+    pub fn is_configured(&self, group: StickId) -> bool {
+        self.intended(group).any(|it| it.is_some())
+    }
+
     /// Returns whether failing health checks are the only reason why the group is not Up. Returns
     /// `false` if a configuration file or an operator also keeps the group out, or if a member
     /// lacks the group. Members that were declared absent are ignored.

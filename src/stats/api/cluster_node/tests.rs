@@ -10,6 +10,7 @@ use crate::config::{Balance, StickTableFull};
 use crate::groups::StickId;
 use crate::stick_table::replicated;
 use crate::stick_table::replicated::node::Policy;
+use crate::stick_table::replicated::ops::{MemberConfig, MemberGroup};
 
 /// Returns an agreed cluster state with one member and the groups 1 to `groups`. The last group is
 /// Draining.
@@ -28,12 +29,23 @@ fn agreed(groups: u32) -> Agreed {
             reason: if is_last { "drain = true" } else { "" }.to_owned(),
         }
     };
+    let configured = |id| MemberGroup {
+        id: StickId(id),
+        identity: None,
+        status: Status::Up,
+        weight: 1,
+        backup: false,
+        backup_rank: Default::default(),
+    };
     let member = replicated::agreed::AgreedMember {
         boot: 0xab,
         present: true,
         unregistered_at: Index(0),
         is_registered: true,
-        config: Arc::default(),
+        config: Arc::new(MemberConfig {
+            groups: [1, 2].map(configured).into(),
+            ..MemberConfig::default()
+        }),
     };
     Agreed {
         index: Index(7),
@@ -102,4 +114,10 @@ fn of_very_many_groups_those_that_take_no_new_keys_are_listed_first() {
     let state = AgreedState::new(&agreed(1_000), &BTreeMap::new());
     assert_eq!((state.groups.len(), state.groups_left_out), (200, 800));
     assert_eq!((state.groups[0].id, state.groups[1].id), (1_000, 1));
+}
+
+#[test]
+fn groups_that_no_file_has_are_listed_but_not_counted() {
+    let state = AgreedState::new(&agreed(5), &BTreeMap::new());
+    assert_eq!((state.groups_total, state.groups.len()), (2, 5));
 }
