@@ -7,8 +7,9 @@ use std::time::Duration;
 
 use super::peers::NodeNames;
 use crate::config::{ProcessSettings, ServiceSettings};
-use crate::groups::StickId;
+use crate::groups::{Groups, StickId};
 use crate::stick_table::Expirations;
+use crate::stick_table::history;
 use crate::stick_table::replicated::agreed::Agreed;
 use crate::stick_table::replicated::ops::{MemberConfig, MemberGroup};
 use crate::stick_table::replicated::{AgreedGroup, Roles};
@@ -19,10 +20,12 @@ const MAX_DIFFERENCES: usize = 100;
 
 /// Returns one line of text for each difference between this node's configuration and the `agreed`
 /// settings. `number` converts a group's internal id to the number or name that operators see.
+/// `is_up` returns whether the cluster lets this node give new clients to a group.
 pub(super) fn differences(
     agreed: &Agreed,
     names: &NodeNames,
     number: impl Fn(StickId) -> String,
+    is_up: impl Fn(StickId) -> bool,
 ) -> Vec<String> {
     let Some(member) = agreed.members.get(&names.own()) else {
         return Vec::new();
@@ -47,9 +50,14 @@ pub(super) fn differences(
         let missing = groups.filter(|group| other.config.group(group.id).is_none());
         lines.extend(missing.map(|group| {
             format!(
-                "group {} is missing from the file of {}: it gets no new clients",
+                "group {} is missing from the file of {}: {}",
                 number(group.id),
-                names.name(node)
+                names.name(node),
+                if is_up(group.id) {
+                    "only nodes that have it give it new clients"
+                } else {
+                    "it gets no new clients"
+                }
             )
         }));
     }
@@ -59,6 +67,17 @@ pub(super) fn differences(
         lines.push(format!("{more} more differences"));
     }
     lines
+}
+
+/// Returns the number or name by which operators know a group, also if this node lacks the group.
+pub(super) fn group_handle(groups: &Groups, roles: &Roles, id: StickId) -> String {
+    // Do not show a group number that was derived from a name: such a number means nothing to an
+    // operator, and the log does not have the name.
+    let number = Some(roles.number_of(id)).filter(|it| !it.may_be_derived());
+    let own = groups.of_stick(id).map(|it| it.settings.handle());
+    own.or_else(|| history::handle_of(id))
+        .or(number.map(|it| it.to_string()))
+        .unwrap_or_else(|| "(see `tcpffee status` on another node)".to_owned())
 }
 
 /// Returns one line of text for each named service whose `expiration` in this node's file differs
@@ -208,12 +227,24 @@ mod tests {
     fn every_difference_has_a_line() {
         let same = member(60_000, vec![group(1, 1)]);
         let agreed_on = agreed(same.clone(), same);
-        assert!(differences(&agreed_on, &NodeNames::example(), |id| id.to_string()).is_empty());
+        assert!(
+            differences(
+                &agreed_on,
+                &NodeNames::example(),
+                |id| id.to_string(),
+                |_| false
+            )
+            .is_empty()
+        );
         let own = member(2_500, vec![group(1, 1), group(3, 1), group(4, 1)]);
         let other = member(60_000, vec![group(1, 2), group(2, 1), group(3, 1)]);
         assert_eq!(
-            differences(&agreed(own, other), &NodeNames::example(), |id| id
-                .to_string()),
+            differences(
+                &agreed(own, other),
+                &NodeNames::example(),
+                |id| id.to_string(),
+                |_| false
+            ),
             [
                 "expiration is 2.5 s in this node's file; the cluster has agreed on 60 s",
                 "groups.1.weight is 1 in this node's file; the cluster has agreed on 2",
@@ -229,9 +260,12 @@ mod tests {
     fn very_many_differences_are_cut_off_and_counted() {
         let own = member(60_000, Vec::new());
         let other = member(60_000, (0..500).map(|id| group(id, 1)).collect());
-        let lines = differences(&agreed(own, other), &NodeNames::example(), |id| {
-            id.to_string()
-        });
+        let lines = differences(
+            &agreed(own, other),
+            &NodeNames::example(),
+            |id| id.to_string(),
+            |_| false,
+        );
         assert_eq!(lines.len(), MAX_DIFFERENCES + 1);
         assert_eq!(lines[MAX_DIFFERENCES], "400 more differences");
     }

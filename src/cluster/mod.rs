@@ -21,6 +21,7 @@ mod handover; // prepares the node for an upgrade to a new process
 pub mod identity; // finds this node among the configured peers by MAC address
 mod link; // state that the supervisor and the sync thread share
 mod majority; // tells a lone node that a majority works without it
+mod missing_groups; // tells operators about groups that only some nodes have
 pub(crate) mod notes; // sends disk trouble, orders and sticks directly to the other nodes
 mod orders; // shares drain, disable and enable orders through the Raft log
 mod own_host; // finds this node among the peers that have no `mac_address`
@@ -103,7 +104,7 @@ pub struct Cluster {
     /// The last index of the stick table's Raft log when this process opened the log.
     pub(crate) stored_index: Index,
     healthchecks: RaftMember,
-    health_votes: SharedVotes,
+    pub(crate) health_votes: SharedVotes,
     runtime: Arc<NodeRuntime>,
     addresses: Arc<PeerAddresses>,
     sync: Arc<SyncHandle>,
@@ -192,6 +193,7 @@ impl Cluster {
                 Arc::clone(&self.link),
                 Arc::clone(&self.registry),
                 self.health_votes.clone(),
+                self.key_type,
                 is_upgrade,
             ),
             handle: Arc::clone(&self.sync),
@@ -276,7 +278,7 @@ impl Cluster {
         let deadline = clock.now() + APPLY_TIMEOUT;
         let is_delivering =
             || self.node.has_lease() && !self.link.orders().undelivered().is_empty();
-        while !sync::is_applied(&self.link, generation)
+        while !sync::is_applied(&self.link, generation, self.key_type, &self.health_votes)
             && (!self.node.phase().is_alone() || is_delivering())
             && clock.now() < deadline
         {

@@ -132,11 +132,33 @@ fn peers(top: &Table<'_>, config: &ProcessSettings) {
     }
     unreachable_sockets(&entry, config);
     roles(top, &entry, config);
+    manual_rise(&entry, config);
     // An invalid `peer_secret_file` counts as unset in `config`, but has its own error.
     if let Some(warning) = config.missing_secret_warning()
         && top.get("peer_secret_file").is_none()
     {
         entry.warn_at_key(warning);
+    }
+}
+
+/// Warns of `rise = "manual"` if a node that is cut off would serve alone.
+fn manual_rise(peers: &Entry<'_>, config: &ProcessSettings) {
+    let groups = config
+        .groups
+        .iter()
+        .map(|it| &**it)
+        .chain(&config.group_models);
+    if config.no_quorum == NoQuorum::Assign
+        && config.peers.len() > 1
+        && groups
+            .flat_map(|it| &it.healthchecks)
+            .any(|it| it.rises_manually())
+    {
+        peers.warn_at_key(
+            "with rise = \"manual\" and no_quorum = \"assign\", a node that is cut off can hold a healthy \
+             server, and that hold reaches all nodes when it rejoins; set no_quorum = \"refuse\", and give a \
+             pair a third peer with witness = true",
+        );
     }
 }
 

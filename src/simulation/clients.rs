@@ -179,6 +179,17 @@ impl World {
         })
     }
 
+    /// Returns the client and the server of each open connection on a node.
+    pub fn open_connections(&self, host: usize) -> impl Iterator<Item = (u32, Server)> {
+        self.hosts[host]
+            .connections
+            .values()
+            .filter_map(|it| match it {
+                Connection::Open { key, server, .. } => Some((*key, *server)),
+                _ => None,
+            })
+    }
+
     /// Cancels all scheduled return visits of new clients.
     pub fn forget_clients(&mut self) {
         self.returns.clear();
@@ -232,7 +243,8 @@ impl World {
         }
     }
 
-    fn connect_for(&mut self, host: usize, key: u32, end: u64) -> Option<Server> {
+    /// Opens a connection that lasts until the time `end`. Returns `None` if the client is not served.
+    pub fn connect_for(&mut self, host: usize, key: u32, end: u64) -> Option<Server> {
         let token = self.next_token;
         self.begin(host, key, None);
         loop {

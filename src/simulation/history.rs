@@ -150,6 +150,11 @@ impl History {
         }
     }
 
+    /// Drops the record of all connections, at the end of a run that checks their servers by itself.
+    pub fn forget_visits(&mut self) {
+        self.visits.clear();
+    }
+
     pub fn all_visits(&self) -> &[Visit] {
         &self.visits
     }

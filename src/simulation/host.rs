@@ -200,7 +200,13 @@ impl Host {
         );
         Host {
             state: machine::machine(Arc::clone(&replica), machine.id, Box::new(())),
-            sync: Synchronizer::new(Arc::clone(&link), registry, votes.clone(), old.is_some()),
+            sync: Synchronizer::new(
+                Arc::clone(&link),
+                registry,
+                votes.clone(),
+                KeyType::Ip,
+                old.is_some(),
+            ),
             failover,
             votes: VoteMember::start(votes, boot, Arc::clone(&proxy.checks), now),
             checks_due: now,
@@ -353,6 +359,11 @@ impl Host {
 
     fn run_cluster(&mut self, now: u64, leadership: Option<Leadership<'_>>) {
         if now.is_multiple_of(20) {
+            let open = self.connections.values().filter_map(|it| match it {
+                Connection::Open { key, answer, .. } => Some((*key, answer.group)),
+                _ => None,
+            });
+            *self.runtime.open.lock().unwrap() = open.collect();
             self.node.tick(&mut self.tick);
         }
         let (running, agreed) = (self.proxy.now(), self.replica.peek_agreed().index);
@@ -360,8 +371,7 @@ impl Host {
         if is_woken || self.synced != agreed || now.is_multiple_of(100) {
             self.synced = agreed;
             self.sync.step(&|| self.proxy.in_force(), running);
-            self.sync
-                .lead(leadership, &self.proxy.in_force().config, running);
+            self.sync.lead(leadership, &self.proxy.in_force(), running);
         }
         if (is_woken || now.is_multiple_of(250)) && !self.machine.disk.is_slow(now) {
             self.absence.follow(&self.node);

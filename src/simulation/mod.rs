@@ -22,6 +22,7 @@ mod votes; // the Raft log of the health-check votes
 pub(crate) mod world; // the simulated cluster: Raft log, leader and time
 
 // The following modules contain the tests.
+mod differing_files; // the nodes' files list different servers
 mod lone_nodes; // lossy links, slow disks, commands and failovers behind a virtual IP
 mod old_holds; // the holds of a node that serves alone because its link flaps
 mod orders; // drain and disable orders survive changes of the configuration files
@@ -29,6 +30,7 @@ mod outages; // random runs in which nodes serve without a leader
 mod pair; // scripted scenarios with two nodes
 mod planted; // the simulation detects each planted bug
 mod races; // a connect completes just as its node loses or regains the cluster
+mod rejoins; // a node returns that has lost its peers and the primary server
 mod slowness; // a slow disk or a flapping link costs no more than a dead machine
 mod storms; // random faults while a majority of the nodes keeps working
 mod unanswered; // UDP clients whose servers do not reply

@@ -71,6 +71,18 @@ pub enum Mutation {
     TrustsCopies,
     /// A lone node sends its sticks to its peers only while a disk is slow.
     SharesOnlyForDisks,
+    /// The node resets the clients of a group that its file lacks.
+    ResetsAtMissingGroups,
+    /// The node gives new clients only to groups that all nodes have.
+    UsesOnlySharedGroups,
+    /// The node acts on a failing group only if the leader writes its verdict, and all nodes have it.
+    IgnoresVotesOnMissingGroups,
+    /// A returning leader writes its own failed checks for all nodes, although they pass by vote.
+    WritesOutvotedFailures,
+    /// A returning node claims a moved client without asking the other nodes for its connections.
+    ClaimsWithoutAsking,
+    /// The node keeps its connections when another node's claim moves the stick of "everybody".
+    KeepsOverruledConnections,
 }
 
 impl Mutation {
@@ -78,7 +90,7 @@ impl Mutation {
     /// left out, because it breaks no promise that the history checks; a flood test in `unanswered`
     /// detects that bug. [`Mutation::TrustsLateReplica`] is left out because random runs rarely
     /// detect it; a test in `races` does.
-    pub const IN_RANDOM_WORLDS: [Mutation; 27] = [
+    pub const IN_RANDOM_WORLDS: [Mutation; 33] = [
         Mutation::HitsWithoutLease,
         Mutation::HitsProvisional,
         Mutation::HitsWhileMoving,
@@ -106,6 +118,12 @@ impl Mutation {
         Mutation::DelaysKnownClients,
         Mutation::TrustsCopies,
         Mutation::SharesOnlyForDisks,
+        Mutation::ResetsAtMissingGroups,
+        Mutation::UsesOnlySharedGroups,
+        Mutation::IgnoresVotesOnMissingGroups,
+        Mutation::WritesOutvotedFailures,
+        Mutation::ClaimsWithoutAsking,
+        Mutation::KeepsOverruledConnections,
     ];
 }
 

@@ -69,8 +69,8 @@ pub struct Odds {
     pub delay_ms: u64,
     /// The capacity of the stick table, beyond which sticks are evicted. 0 means no eviction.
     pub room: u64,
-    /// Whether to model `on_disabled = "reset"`: an open connection relays data only while its
-    /// stick is confirmed valid.
+    /// Whether to model `on_disabled = "reset"`. With `no_quorum = "refuse"`, an open connection relays
+    /// data only while its stick is confirmed valid. With `"assign"`, a review ends the connection.
     pub resets: bool,
 }
 

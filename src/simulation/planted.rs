@@ -2,9 +2,11 @@
 
 use tcpffee_test_support::scaled;
 
+use super::differing_files::after_differing_files;
 use super::lone_nodes::after_lone_storm;
 use super::mutation::{self, Mutation};
 use super::outages::{ALL_KINDS, after_outages, fill_disk};
+use super::rejoins::{Writers, after_rejoin};
 use super::slowness::{Trouble, after_trouble};
 use super::storms::{CHANGES, CROWDED, PAUSES, QUEUES, SWITCHES, after_fixed_storm, after_storm};
 use super::verdicts::{self, after_failures};
@@ -37,6 +39,11 @@ fn world_for(fault: Mutation, seed: u64) -> World {
         ForgetsStalls => after_trouble(seed, 2, Trouble::SlowDisk),
         DelaysKnownClients => after_trouble(seed, 2, Trouble::FlappingLink),
         TrustsCopies | SharesOnlyForDisks => after_lone_storm(seed),
+        ResetsAtMissingGroups | UsesOnlySharedGroups | IgnoresVotesOnMissingGroups => {
+            after_differing_files(seed)
+        }
+        WritesOutvotedFailures | ClaimsWithoutAsking => after_rejoin(seed, Writers::Connected),
+        KeepsOverruledConnections => after_rejoin(seed, Writers::Late),
         _ => after_storm(seed, STORMY),
     }
 }

@@ -14,11 +14,12 @@ use super::files::Server;
 use crate::config::{GroupId, ProcessSettings};
 use crate::groups::saved_groups::GroupUpdate;
 use crate::groups::state::request_review;
-use crate::groups::{Group, GroupRegistry, Groups};
+use crate::groups::{Group, GroupRegistry, Groups, StickId};
 use crate::health::votes::SharedVotes;
 use crate::health::{Checks, SharedChecks};
 use crate::proxy::generation::Generation;
 use crate::stick_table::Ticket;
+use crate::stick_table::question::Question;
 use crate::stick_table::replicated::node::LogProgress;
 use crate::stick_table::replicated::node::runtime::Runtime;
 use crate::stick_table::route::Route;
@@ -36,6 +37,8 @@ pub struct TestRuntime {
     pub proposals: Mutex<VecDeque<(Bytes, u16, u64, ReplyCallback)>>,
     pub completed: Mutex<VecDeque<(Ticket, Route)>>,
     pub unapplied: Mutex<Vec<Bytes>>,
+    /// The client and the group of each open connection.
+    pub open: Mutex<Vec<(u32, StickId)>>,
     pub progress: Mutex<LogProgress>,
     pub has_stored_table: AtomicBool,
     /// Whether a test makes the health-check votes look outdated, to delay a rejoin.
@@ -76,6 +79,16 @@ impl Runtime for Arc<TestRuntime> {
     fn with_groups(&self, look: &mut dyn FnMut(&Groups)) {
         let generation = Arc::clone(&self.generation.lock().unwrap());
         look(&generation.groups);
+    }
+
+    fn answer(&self, question: &Question) -> Option<u64> {
+        let counts = |&&(client, used): &&(u32, StickId)| match question {
+            Question::InGroup(group) => used == *group,
+            Question::Elsewhere { key, group, .. } => {
+                super::clients::key(client) == key.as_ref() && used != *group
+            }
+        };
+        Some(self.open.lock().unwrap().iter().filter(counts).count() as u64)
     }
 
     fn note(&self, _: bool, _: String) {}
@@ -137,6 +150,7 @@ impl TestProxy {
             proposals: Mutex::default(),
             completed: Mutex::default(),
             unapplied: Mutex::default(),
+            open: Mutex::default(),
             progress: Mutex::default(),
             has_stored_table: AtomicBool::new(false),
             are_verdicts_outdated: AtomicBool::new(false),

@@ -5,6 +5,7 @@ use std::time::Duration;
 use super::clients::{Connection, key};
 use super::files::Server;
 use super::world::World;
+use crate::config::NoQuorum;
 use crate::health::{Failure, Outcome};
 use crate::stick_table::route::StickTable;
 use crate::stick_table::{Silence, Standing};
@@ -97,7 +98,7 @@ impl World {
         }
     }
 
-    /// Models the probes of `proxy/session/guard.rs` on one node. As in the real proxy, a
+    /// Models the probes and reviews of `proxy/session/guard.rs` on one node. As in the real proxy, a
     /// connection begins to probe its server only in a review.
     pub(super) fn probe_servers(&mut self, number: usize) {
         let (now, host) = (self.clock(number), &mut self.hosts[number]);
@@ -116,6 +117,17 @@ impl World {
                 continue;
             };
             let group = generation.groups.of_stick(answer.group);
+            if is_review && self.odds.resets && self.odds.no_quorum == NoQuorum::Assign {
+                let (node, began) = (&host.node, self.history.all_visits()[*visit].began);
+                let was_cut_off = node.cut_off_at() >= Some(Millis(began));
+                let standing = node.standing(answer.stick, key(*client), answer.group);
+                host.is_review_due |= was_cut_off && standing != Standing::Valid;
+                let has_moved = standing == Standing::Moved
+                    && (was_cut_off || node.is_overruled(key(*client), answer.group));
+                if has_moved || group.is_some_and(|it| !it.status().is_usable()) {
+                    *until = self.now;
+                }
+            }
             if is_review && group.is_some_and(|it| it.state().may_be_dead) {
                 probe.get_or_insert(Probe {
                     since: now,

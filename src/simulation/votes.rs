@@ -42,7 +42,7 @@ impl VoteGroup {
 
 /// One process's part in the health-check votes.
 pub struct VoteMember {
-    shared: SharedVotes,
+    pub shared: SharedVotes,
     voter: Voter,
     machine: Box<dyn StateMachine>,
     applied: usize,

@@ -24,6 +24,7 @@ use super::operator::Operator;
 use super::servers::Outage;
 use super::votes::{Blocked, VoteGroup};
 use crate::cluster::sync::Leadership;
+use crate::config::NoQuorum;
 use crate::stick_table::replicated::ops::{Batch, Op, VERSION};
 
 /// The usual `expiration` of the simulated nodes: how long a stick lives after its last activity.
@@ -220,7 +221,7 @@ impl World {
         }
         self.tick_nodes();
         self.connections();
-        if self.odds.resets {
+        if self.odds.resets && self.odds.no_quorum == NoQuorum::Refuse {
             self.relay();
         }
         self.arrivals();
@@ -566,10 +567,11 @@ impl World {
             }
             drop(progress);
             let (checks, resigns) = (Arc::clone(&host.proxy.checks), Cell::new(false));
+            let votes = host.votes.shared.clone();
             let leadership = Leadership {
                 silent_ms: &|node| Some(now - heard_at[node.0 as usize - 1]),
                 has_passed: &|index| index.0 <= passed,
-                failing: &|| checks.read().verdicts_for_cluster(),
+                failing: &|| checks.read().verdicts_for_cluster(&votes),
                 resign: &|| resigns.set(true),
             };
             let check = |server: Server| outages[usize::from(server.0)].check(number, now);

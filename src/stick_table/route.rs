@@ -290,4 +290,10 @@ pub(crate) trait StickTable: Send + Sync {
     fn cut_off_at(&self) -> Option<Millis> {
         None
     }
+
+    /// Returns whether `key` is that of a service with `key = "everybody"`, and a rejoining node has
+    /// given that service another group than `group`.
+    fn is_overruled(&self, _key: KeyRef<'_>, _group: StickId) -> bool {
+        false
+    }
 }

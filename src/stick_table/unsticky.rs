@@ -179,6 +179,10 @@ impl StickTable for Sticks {
         self.table.past_of(group, after, age)
     }
 
+    fn is_overruled(&self, key: KeyRef<'_>, group: StickId) -> bool {
+        self.table.is_overruled(key, group)
+    }
+
     fn cut_off_at(&self) -> Option<Millis> {
         self.table.cut_off_at()
     }

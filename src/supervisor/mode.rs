@@ -110,8 +110,8 @@ impl Mode {
             return Ok(());
         };
         let (completer, view) = (proxy.completer(), proxy.view());
-        let checks = Arc::clone(health.checks());
-        let health_statuses = Box::new(move || checks.read().verdicts_for_cluster());
+        let (checks, votes) = (Arc::clone(health.checks()), cluster.health_votes.clone());
+        let health_statuses = Box::new(move || checks.read().verdicts_for_cluster(&votes));
         cluster.serve_proxy(
             completer,
             view,

@@ -176,6 +176,11 @@ impl Supervisor {
         renumbering
             .warnings
             .extend(checked_port_warnings(&old, &self.proxy.in_force()));
+        if let Some(cluster) = self.mode.cluster() {
+            renumbering
+                .warnings
+                .extend(cluster.warnings_after_reload(&old, &self.proxy.in_force()));
+        }
         // Apply the configuration even if it is unchanged, because the content of
         // `peer_secret_file` may have changed.
         let new = &self.proxy.in_force().config;

@@ -13,6 +13,7 @@ mod checker;
 mod clocks;
 mod crashes;
 mod dead_servers;
+mod differing_files;
 mod disks;
 mod expiry;
 mod failing_servers;

@@ -147,3 +147,29 @@ fn a_missed_drain_resets_connections_if_it_lasted_for_drain_timeout() {
     cluster.heal();
     assert_eq!(client::drain(&stream).1, StreamEnd::Reset);
 }
+
+#[test]
+#[ignore = "takes long, needs root"]
+fn a_lone_nodes_move_loses_against_a_connection_at_another_node() {
+    let (mut cluster, _first) = started("assign", "on_disabled", "reset");
+    // The log does not show the connection, because a node reports six times per `expiration`.
+    let config = cluster.config.clone().set("expiration", 3600);
+    cluster.reload(&config.group_set(1, "on_disabled", "reset"), &ALL);
+    let (_, kept) = cluster.open(0, 2);
+    cluster.cut_off(&[1]);
+    cluster
+        .node(1)
+        .process()
+        .log
+        .wait("it is alone", |it| it.contains("this node serves alone"));
+    let moved = cluster
+        .node(1)
+        .subcommand(&["sticks", "move", "--close", "everybody", "1"]);
+    let (group, lone) = cluster.open(0, 1);
+    assert_eq!(group, 1, "{}", moved.text);
+    cluster.heal();
+    cluster.wait_healthy(&ALL);
+    assert_eq!(client::drain(&lone), (0, StreamEnd::Reset));
+    assert_eq!(ALL.map(|node| cluster.open(0, node).0), [0; 3]);
+    client::exchange(&kept, b"no cut").unwrap();
+}

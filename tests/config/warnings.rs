@@ -206,3 +206,18 @@ fn a_key_from_the_first_datagram_gives_a_warning() {
         );
     }
 }
+
+#[test]
+fn a_manual_rise_gives_a_warning_if_nodes_serve_alone() {
+    let peers = "peers = [{ host = '127.0.0.1' }, { host = '127.0.0.2' }]";
+    for (rise, no_quorum, peers, count) in [
+        ("'manual'", "assign", peers, 1),
+        ("'manual'", "refuse", peers, 0),
+        ("'manual'", "assign", "", 0),
+        ("2", "assign", peers, 0),
+    ] {
+        let top =
+            format!("no_quorum = '{no_quorum}'\nhealthchecks = [{{ rise = {rise} }}]\n{peers}");
+        assert_warnings(&file(&top, ""), "can hold a healthy server", count);
+    }
+}

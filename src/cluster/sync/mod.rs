@@ -23,7 +23,7 @@ use super::addresses::AddressSync;
 use super::link::GroupLink;
 use super::orders::OwnOrder;
 use super::stick_ids::OwnLabels;
-use crate::config::{GroupId, ProcessSettings};
+use crate::config::{GroupId, KeyType};
 use crate::groups::state::request_review;
 use crate::groups::{Group, GroupRegistry, HOLD_REASON, Status, StickId, override_reason};
 use crate::health::TableFacts;
@@ -31,6 +31,7 @@ use crate::health::votes::SharedVotes;
 use crate::proxy::generation::Generation;
 use crate::stick_table::replicated::LogView;
 use crate::stick_table::replicated::capability::Capability;
+use crate::stick_table::replicated::node::differing_files::verdicts::unstated_disables;
 use crate::stick_table::replicated::node::{Node, Sending, due_ops};
 use crate::stick_table::replicated::ops::HealthStatus;
 use crate::stick_table::route::StickTable;
@@ -75,6 +76,7 @@ pub(crate) struct Leadership<'a> {
 pub(crate) struct Synchronizer {
     link: Arc<GroupLink>,
     registry: Arc<GroupRegistry>,
+    key_type: KeyType,
     is_upgrade: bool,
     /// The number of the configuration generation from which `labels` was built. Each change of the
     /// groups or settings starts a new generation.
@@ -109,11 +111,13 @@ impl Synchronizer {
         link: Arc<GroupLink>,
         registry: Arc<GroupRegistry>,
         votes: SharedVotes,
+        key_type: KeyType,
         is_upgrade: bool,
     ) -> Self {
         Synchronizer {
             link,
             registry,
+            key_type,
             is_upgrade,
             generation: 0,
             labels: OwnLabels::default(),
@@ -179,6 +183,7 @@ impl Synchronizer {
             .iter()
             .map(|it| it.group)
             .collect();
+        let mut agreed_status = statuses::agreed_status(log, generation, self.key_type);
         for group in generation.groups.iter() {
             let fails =
                 is_current && failing.contains(&group.stick_id) && !mutated!(IgnoresLoggedFailures);
@@ -196,7 +201,7 @@ impl Synchronizer {
                         .counters
                         .set_cluster_weight(known.weight, known.backup);
                 }
-                statuses::agreed_status(&log.agreed, group)
+                agreed_status(group)
             };
             let cell = &group.counters.cluster_status;
             let (before, why) = cell.with_reason();
@@ -223,10 +228,14 @@ impl Synchronizer {
 
     /// Returns whether open connections must be checked against the groups' statuses again. That is
     /// so if the agreed state has changed, or this node was cut off, since the last check. A group
-    /// may have been disabled and enabled again in between.
+    /// may have been disabled and enabled again in between. A claim that moves the stick of
+    /// `key = "everybody"` needs that check too.
     fn has_missed_changes(&mut self, log: &LogView) -> bool {
         let node = &self.link.node;
-        let now = (log.agreed.index, node.cut_off_at());
+        let now = (
+            log.agreed.index.max(node.replica().last_overruled_at()),
+            node.cut_off_at(),
+        );
         let can_judge = node.is_ready() && !node.has_lost_quorum();
         can_judge && std::mem::replace(&mut self.reviewed, now) != now
     }
@@ -300,7 +309,7 @@ impl Synchronizer {
                 || has_current_orders
                 || !generation.groups.iter().any(has_order))
         {
-            let ops = statement::config(log, own, &generation);
+            let ops = statement::config(log, own, &generation, &self.votes.state());
             let labels = self.labels.unstated(log.version);
             self.config
                 .send(node, ops.into_iter().chain(labels).collect());
@@ -329,10 +338,10 @@ impl Synchronizer {
     pub fn lead(
         &mut self,
         leadership: Option<Leadership<'_>>,
-        config: &ProcessSettings,
+        generation: &Generation,
         now: Millis,
     ) {
-        let authority = self.votes.authority();
+        let (config, authority) = (&generation.config, self.votes.authority());
         if let Some(leadership) = &leadership
             && authority.must_resign()
             && !self.has_resigned
@@ -368,7 +377,17 @@ impl Synchronizer {
         let is_current = has_checks
             && authority.may_write_verdicts()
             && now.since(leading.since) >= HEALTH_DELAY;
-        let failing = is_current.then(leadership.failing).flatten();
+        let mut failing = is_current.then(leadership.failing).flatten();
+        if let Some(failing) = &mut failing {
+            let votes = self.votes.state();
+            for kept in unstated_disables(&agreed) {
+                let is_unchecked = generation.groups.of_stick(kept.group).is_none()
+                    && failing.iter().all(|it| it.0 != kept.group);
+                if is_unchecked && votes.fails(kept.group) {
+                    failing.push((kept.group, kept.status, kept.reason.clone()));
+                }
+            }
+        }
         // A fence is a change that waits until every node has applied it or lost its lease. Find a
         // fence whose wait is over. Test only the newest and the oldest, because each test blocks
         // on the Raft driver.
@@ -411,13 +430,18 @@ fn set_order(
 
 /// Returns whether the Raft log has this node's configuration and its drain, disable and enable
 /// orders, and every group has the status that the cluster has agreed on.
-pub(crate) fn is_applied(link: &GroupLink, generation: &Generation) -> bool {
+pub(crate) fn is_applied(
+    link: &GroupLink,
+    generation: &Generation,
+    key_type: KeyType,
+    votes: &SharedVotes,
+) -> bool {
     let are_sent = link.orders().are_sent();
     let log = link.log();
-    let is_current = |group: &Group| {
-        group.counters.cluster_status.status() == statuses::agreed_status(&log.agreed, group).0
-    };
+    let mut agreed_status = statuses::agreed_status(&log, generation, key_type);
+    let is_current =
+        |group: &Group| group.counters.cluster_status.status() == agreed_status(group).0;
     (are_sent || !Capability::Orders.is_in(log.version))
-        && statement::config(&log, link.node.identity(), generation).is_none()
+        && statement::config(&log, link.node.identity(), generation, &votes.state()).is_none()
         && generation.groups.iter().all(is_current)
 }

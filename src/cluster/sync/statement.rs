@@ -4,16 +4,28 @@
 use crate::cluster::raft_group::stated_expirations;
 use crate::config::ServiceId;
 use crate::groups::{Group, Status};
+use crate::health::votes::VoteState;
 use crate::proxy::generation::Generation;
 use crate::stick_table::replicated::LogView;
 use crate::stick_table::replicated::capability::Capability;
 use crate::stick_table::replicated::node::Identity;
+use crate::stick_table::replicated::node::differing_files::verdicts::must_state_disabled;
 use crate::stick_table::replicated::ops::{MemberConfig, MemberGroup, Op};
 
 /// Returns the operation that writes this node's configuration to the Raft log, or `None` if the
 /// log already has it. The operation also registers this process with the cluster.
-pub(super) fn config(log: &LogView, own: Identity, generation: &Generation) -> Option<Op> {
-    let wanted = member_config(generation, log.version);
+pub(super) fn config(
+    log: &LogView,
+    own: Identity,
+    generation: &Generation,
+    votes: &VoteState,
+) -> Option<Op> {
+    let stated = log.agreed.members.get(&own.node).map(|it| &*it.config);
+    let wanted = member_config(generation, log.version, |group| {
+        group.health.status() == Status::Disabled
+            && votes.fails(group.stick_id)
+            && must_state_disabled(&log.agreed, stated, group.stick_id)
+    });
     let member = log.agreed.registration_of(own);
     member
         .is_none_or(|it| *it.config != wanted)
@@ -34,12 +46,18 @@ pub(super) fn service_keys(log: &LogView, own: Identity, keys: &[(ServiceId, u64
         .then(|| Op::ServiceKeys(keys.to_vec()))
 }
 
-fn member_config(generation: &Generation, version: u16) -> MemberConfig {
+fn member_config(
+    generation: &Generation,
+    version: u16,
+    is_voted_out: impl Fn(&Group) -> bool,
+) -> MemberConfig {
     let log_applies_orders = Capability::AppliedOrders.is_in(version);
     let member_group = |(group, identity): (&Group, u64)| MemberGroup {
         id: group.stick_id,
         identity: log_applies_orders.then_some(identity),
-        status: if log_applies_orders && group.status_override.get() != Some(Status::Up) {
+        status: if is_voted_out(group) {
+            Status::Disabled
+        } else if log_applies_orders && group.status_override.get() != Some(Status::Up) {
             group.configured()
         } else {
             group.intended_status()

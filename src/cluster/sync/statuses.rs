@@ -1,8 +1,11 @@
 //! Derives the status of each of this node's groups from the state that the cluster has agreed on.
 
+use crate::config::KeyType;
 use crate::groups::{Group, Status};
-use crate::stick_table::replicated::agreed::Agreed;
+use crate::proxy::generation::Generation;
+use crate::stick_table::replicated::LogView;
 use crate::stick_table::replicated::node::Phase;
+use crate::stick_table::replicated::node::differing_files::{LastResort, may_regroup};
 
 /// How far this process has caught up with the Raft log, which is replayed at every start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,15 +58,27 @@ impl Progress {
     }
 }
 
-/// Returns the status that the cluster gives `group`, and the reason. The reason is empty if the
-/// status is Up.
-pub(super) fn agreed_status<'a>(agreed: &'a Agreed, group: &Group) -> (Status, &'a str) {
-    let id = group.stick_id;
-    match agreed.groups.get(&id) {
+/// Returns a function that gives the status of a group in the cluster, and the reason. The reason is
+/// empty if the status is Up.
+pub(super) fn agreed_status<'a>(
+    log: &'a LogView,
+    generation: &'a Generation,
+    key_type: KeyType,
+) -> impl FnMut(&Group) -> (Status, &'a str) {
+    let agreed = &*log.agreed;
+    let mut last_resort = LastResort::new(agreed, &generation.groups);
+    let may_use_own = move |group: &Group| {
+        let is_everybody = group.settings.service.client_key(key_type).is_everybody();
+        may_regroup(generation.config.no_quorum, log.version, is_everybody)
+    };
+    move |group| match agreed.groups.get(&group.stick_id) {
         Some(known) if known.takes_new => (Status::Up, ""),
         // In a service with `sticky = false`, the group is Up even if other nodes lack it, unless
         // it has been drained or disabled.
-        _ if !group.settings.service.sticky && !agreed.is_kept_out(id) => (Status::Up, ""),
+        _ if !group.settings.service.sticky && !agreed.is_kept_out(group.stick_id) => {
+            (Status::Up, "")
+        }
+        _ if last_resort.includes(group) && may_use_own(group) => (Status::Up, ""),
         Some(known) => (known.status.max(Status::Draining), &known.reason),
         // Treat the group as Up while the cluster has not agreed on any group yet.
         None if agreed.groups.is_empty() => (Status::Up, ""),

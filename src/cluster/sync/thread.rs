@@ -13,13 +13,15 @@ use tcpffee_raft::driver::{Conflict, Handle, Status, Trouble};
 use tcpffee_raft::ids::{Index, LogTime, NodeId};
 
 use super::{FailingGroups, Leadership, Synchronizer};
-use crate::cluster::differences::{differences, different_expirations, different_keys};
+use crate::cluster::differences::{
+    differences, different_expirations, different_keys, group_handle,
+};
 use crate::cluster::events::MemberChanges;
 use crate::cluster::form_command::lost_majority;
 use crate::cluster::majority::MajorityWatch;
 use crate::cluster::notes::Notes;
 use crate::cluster::peers::{NodeNames, PeerAddresses};
-use crate::groups::state::batch;
+use crate::groups::{self, state::batch};
 use crate::proxy::{Statuses, View};
 use crate::stick_table::replicated::LogView;
 use crate::stick_table::replicated::agreed::Agreed;
@@ -135,10 +137,12 @@ impl SyncThread {
             self.watched.alive();
             let status = self.raft.status();
             self.sync.node().set_rejection(rejection(&status));
+            // Read the log before the step, so that the groups' statuses are at least as new.
+            let log = self.sync.link.log();
             batch(|| self.step(clock.now()));
             self.lead(&status, clock.now());
             self.notes.send_due(&status, &self.view.in_force());
-            self.record_differences(&mut compared);
+            self.record_differences(log, &mut compared);
             for line in members.since_last(&status.voters, &status.learners, &self.names) {
                 let text = format!("stick table: {line}");
                 self.event_log.note(EventKind::Cluster, false, text);
@@ -177,9 +181,9 @@ impl SyncThread {
     }
 
     fn lead(&mut self, status: &Status, now: Millis) {
-        let config = &self.view.in_force().config;
+        let generation = self.view.in_force();
         let agreed = self.sync.node().replica().load_agreed();
-        if config.is_witness {
+        if generation.config.is_witness {
             for raft in [&self.raft, &self.checks_raft] {
                 if raft.status().role == Role::Leader {
                     raft.step_down();
@@ -193,7 +197,8 @@ impl SyncThread {
             failing: &self.health_statuses,
             resign: &|| resign(&self.raft, status, &agreed, &self.names),
         };
-        self.sync.lead(leads.then_some(leadership), config, now);
+        self.sync
+            .lead(leads.then_some(leadership), &generation, now);
     }
 
     fn lost_majority(&mut self) -> Option<String> {
@@ -215,8 +220,8 @@ impl SyncThread {
 
     /// Logs new differences between this node's configuration and the cluster's. `compared` holds
     /// the state of the Raft log at the previous call, so that an unchanged state is skipped.
-    fn record_differences(&self, compared: &mut Option<LogView>) {
-        let (node, log) = (self.sync.node(), self.sync.link.log());
+    fn record_differences(&self, log: LogView, compared: &mut Option<LogView>) {
+        let node = self.sync.node();
         let is_known = compared.as_ref().is_some_and(|it| {
             Arc::ptr_eq(&it.agreed, &log.agreed) && Arc::ptr_eq(&it.roles, &log.roles)
         });
@@ -225,18 +230,23 @@ impl SyncThread {
         }
         let (LogView { agreed, roles, .. }, generation) =
             (compared.insert(log), self.view.in_force());
-        let number = |id| {
-            let own = generation.groups.of_stick(id);
-            // Do not show a group number that was derived from a name: such a number means nothing
-            // to an operator, and the log does not have the name.
-            let number = Some(roles.number_of(id)).filter(|it| !it.may_be_derived());
-            own.map(|it| it.settings.handle())
-                .or(number.map(|it| it.to_string()))
-                .unwrap_or_else(|| "(see `tcpffee status` on another node)".to_owned())
+        let number = |id| group_handle(&generation.groups, roles, id);
+        let is_up = |id| {
+            generation
+                .groups
+                .of_stick(id)
+                .is_some_and(|it| it.counters.cluster_status.status() == groups::Status::Up)
         };
         let keys = different_keys(roles, &generation.config, &self.names);
         let expirations = different_expirations(agreed, &generation.config);
-        let now = Arc::new([keys, expirations, differences(agreed, &self.names, number)].concat());
+        let now = Arc::new(
+            [
+                keys,
+                expirations,
+                differences(agreed, &self.names, number, is_up),
+            ]
+            .concat(),
+        );
         let before = self.handle.differences.swap(Arc::clone(&now));
         for line in now.iter().filter(|line| !before.contains(line)) {
             log::warn!("{line}");

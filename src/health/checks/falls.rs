@@ -12,7 +12,7 @@ use std::collections::HashSet;
 
 use super::{Check, CheckState, CheckedTarget, Checks};
 use crate::config::{GroupId, HealthCheck};
-use crate::groups::{FirstCheck, Reply, Status, StickId};
+use crate::groups::{FirstCheck, Reply, Status};
 use crate::health::authority::Source;
 use crate::health::probe::{Failure, NotRun, Outcome};
 use crate::util::clock::Millis;
@@ -247,15 +247,13 @@ impl Checks {
         }
     }
 
-    /// Returns the result of [`Checks::statuses`] for all nodes to adopt. Returns `None` if this
-    /// node may be cut off from the servers: it uses its own results, and no target has passed its
-    /// last run.
-    pub fn verdicts_for_cluster(&self) -> Option<Vec<(StickId, Status, String)>> {
+    /// Returns whether this node may be cut off from the servers: it uses its own results, and no
+    /// target has passed its last run.
+    pub(super) fn may_be_cut_off(&self) -> bool {
         let mut last_runs = self.targets().map(|(.., it)| &it.last_runs).peekable();
-        let may_be_cut_off = self.source.is_unconfirmed()
+        self.source.is_unconfirmed()
             && last_runs.peek().is_some()
-            && last_runs.all(|it| it.passing_since.is_none());
-        (!may_be_cut_off).then(|| self.statuses())
+            && last_runs.all(|it| it.passing_since.is_none())
     }
 
     /// Returns whether the last run of `check` has failed for the group, or any failing check keeps

@@ -407,7 +407,12 @@ impl CheckedGroup {
     /// Sets the group's status to the most severe `fall_action` of its failing checks. A group
     /// created by `discover` is at least Draining once DNS no longer returns its address.
     fn update_status(&self) {
-        let checks = self.checks.iter();
+        let (status, reason) = self.status_by(self.checks.iter());
+        self.status.set(status, &reason);
+    }
+
+    /// Returns the status and the reason that the group has if only these of its checks count.
+    fn status_by<'c>(&self, checks: impl Iterator<Item = &'c Check>) -> (Status, String) {
         let failing =
             checks.filter(|check| check.verdict == CheckState::Failing || check.watch.keeps_out());
         let mut worst: (Status, Option<&Check>) = (Status::Up, None);
@@ -419,13 +424,12 @@ impl CheckedGroup {
             }
         }
         if self.has_left && worst.0 < Status::Disabled {
-            return self.status.set(
+            return (
                 Status::Draining,
-                "its address has left the name of discover",
+                "its address has left the name of discover".to_owned(),
             );
         }
-        let reason = worst.1.map(Check::reason).unwrap_or_default();
-        self.status.set(worst.0, &reason);
+        (worst.0, worst.1.map(Check::reason).unwrap_or_default())
     }
 
     /// Publishes this node's own observations to the proxy: whether the first check has passed,

@@ -3,8 +3,9 @@
 
 use super::{CheckState, Checks, StateChange};
 use crate::config::FallAction;
+use crate::groups::{Status, StickId};
 use crate::health::authority::Source;
-use crate::health::votes::VoteState;
+use crate::health::votes::{SharedVotes, VoteState};
 
 impl Checks {
     /// Takes each check's verdict from `source`, and updates the groups' statuses. `votes` are the
@@ -65,6 +66,35 @@ impl Checks {
             self.watch_falls(change.group);
         }
         changes
+    }
+
+    /// Returns the [statuses](Checks::statuses) that this node, as leader, writes for all nodes.
+    /// Returns `None` if this node may be cut off from the servers.
+    ///
+    /// A returning node leaves out its own failures of checks that pass by vote, because its own link
+    /// may have caused those failures.
+    pub fn verdicts_for_cluster(
+        &self,
+        shared: &SharedVotes,
+    ) -> Option<Vec<(StickId, Status, String)>> {
+        if self.may_be_cut_off() {
+            return None;
+        }
+        if self.source != Source::Alone
+            || shared.authority().misses_votes()
+            || mutated!(WritesOutvotedFailures)
+        {
+            return Some(self.statuses());
+        }
+        let votes = shared.state();
+        let statuses = self.groups.iter().map(|(&id, group)| {
+            let checks = group.checks.iter();
+            let (status, reason) = group.status_by(checks.filter(|it| {
+                votes.verdict(self.cluster_ids.key(id, it)) != Some(CheckState::Passing)
+            }));
+            (self.cluster_ids.of(id), status, reason)
+        });
+        Some(statuses.filter(|it| it.1 != Status::Up).collect())
     }
 
     /// Returns whether the cluster's health-check `votes` would disable a group because of a check

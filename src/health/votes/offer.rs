@@ -80,6 +80,13 @@ impl NodeReport {
 }
 
 impl VoteState {
+    /// Returns whether a check of the group is failing by vote. The pseudo checks of offers do not count.
+    pub(crate) fn fails(&self, group: StickId) -> bool {
+        let key = |check| CheckKey { group, check };
+        let mut verdicts = self.verdicts.range(key(CheckId(0))..key(UNREACHABLE));
+        verdicts.any(|(_, it)| *it == CheckState::Failing)
+    }
+
     /// Returns the live nodes that have reported that they can serve clients, each with the groups
     /// that it cannot reach. This node, `own`, is treated as alive even if the log does not show
     /// that yet.

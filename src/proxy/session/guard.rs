@@ -23,7 +23,7 @@ use crate::proxy::End;
 use crate::proxy::decide::silence::Probed;
 use crate::proxy::decide::stay::Open;
 use crate::proxy::worker::Context;
-use crate::stick_table::route::StickTable;
+use crate::stick_table::route::{Assignment, StickTable};
 use crate::stick_table::{Client, EntryRef, Permit, Position, Silence, Standing};
 use crate::util::clock::Millis;
 
@@ -164,7 +164,10 @@ impl<T: Transport> Session<T> {
     /// Returns what has happened to the session's stick while this node `was_cut_off`. A loss of the
     /// stick at any other time is only recorded, so that it is not taken for a missed failover later.
     fn missed_standing(&mut self, cx: &Context, was_cut_off: bool) -> Standing {
+        let is_overruled = |it: Assignment| cx.shared.sticks.is_overruled(self.key(), it.group);
         match self.standing(cx) {
+            // A rejoining node has made its failover valid for all nodes.
+            Standing::Moved if self.assignment.is_some_and(is_overruled) => return Standing::Moved,
             // A stick also looks lost while the log has disabled its group, which may not last.
             Standing::Valid => self.guard.iter_mut().for_each(|it| it.lost_stick = None),
             _ if self.has_lost_stick() => {}

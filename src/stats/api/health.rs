@@ -116,6 +116,12 @@ impl Statistics {
             let is_unsteady = cluster.is_some_and(|it| it.node.speed().is_unsteady);
             reasons.extend(cluster_health::reasons(&raft, is_unsteady));
             reasons.extend(cluster.and_then(|it| it.lost_majority()));
+            let resets = cluster.map(|it| it.resets_by_missing_groups(&generation.groups));
+            reasons.extend(limited(
+                resets.unwrap_or_default(),
+                |line| line,
+                "groups differ",
+            ));
         }
         let node = self.sources.cluster.as_ref().map(|cluster| &cluster.node);
         if node.is_some_and(|node| node.fallback().has_claims() && !node.phase().is_alone()) {

@@ -42,6 +42,7 @@ pub(crate) enum Cause {
     Placed,
     Imported,
     Claimed,
+    FilesDiffer,
 }
 
 impl Cause {
@@ -62,6 +63,7 @@ impl Cause {
             Cause::Placed => "moved by an operator (sticks move or rebalance)",
             Cause::Imported => "moved by an operator (sticks rebalance or import)",
             Cause::Claimed => "a node chose another group while it served alone",
+            Cause::FilesDiffer => "it needed another group while the nodes' files differed",
         }
     }
 }
@@ -93,6 +95,7 @@ impl Departure {
 pub(crate) struct GroupNote {
     id: StickId,
     pub title: String,
+    handle: Option<String>,
     /// The group's status and its reason, unless the group was Up.
     why_out: Option<String>,
 }
@@ -132,6 +135,7 @@ impl History {
             Arc::new(GroupNote {
                 id,
                 title: title(),
+                handle: None,
                 why_out: None,
             })
         })
@@ -189,6 +193,7 @@ pub(crate) fn note_group(group: &Group) {
     let note = Arc::new(GroupNote {
         id,
         title: group.title(),
+        handle: Some(group.settings.handle()),
         why_out,
     });
     let mut known = HISTORY.get_or_init(History::new).groups.locked();
@@ -209,6 +214,11 @@ pub(crate) fn note_groups(groups: &Groups) {
             Arc::make_mut(note).why_out = Some("removed from the configuration".to_owned());
             counters.upgrade().is_some_and(|it| it.sticks() > 0)
         });
+}
+
+/// Returns the number or name of a group that this process has, or has had if the group still has sticks.
+pub(crate) fn handle_of(group: StickId) -> Option<String> {
+    HISTORY.get()?.groups.locked().get(&group)?.0.handle.clone()
 }
 
 /// Reports that a client no longer belongs to a group that it had reached.

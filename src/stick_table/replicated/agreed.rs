@@ -96,6 +96,28 @@ impl Agreed {
         self.intended(group).any(|it| it.is_some())
     }
 
+    /// Returns the members whose files lack the group, without members that were declared absent.
+    pub fn lacking(&self, group: StickId) -> impl Iterator<Item = NodeId> {
+        let members = self.members.iter();
+        members
+            .filter(move |(_, it)| it.present && it.config.group(group).is_none())
+            .map(|(&node, _)| node)
+    }
+
+    pub fn is_missing(&self, group: StickId) -> bool {
+        self.lacking(group).next().is_some()
+    }
+
+    /// Returns whether a member lacks the group, and no file or operator drains or disables it.
+    pub fn is_only_missing(&self, group: StickId) -> bool {
+        self.is_missing(group) && self.intended(group).flatten().all(|it| it == Status::Up)
+    }
+
+    /// Returns whether some members have the group, and others lack it.
+    pub fn differs_in(&self, group: StickId) -> bool {
+        self.is_missing(group) && self.is_configured(group)
+    }
+
     /// Returns whether failing health checks are the only reason why the group is not Up. Returns
     /// `false` if a configuration file or an operator also keeps the group out, or if a member
     /// lacks the group. Members that were declared absent are ignored.
@@ -111,7 +133,7 @@ impl Agreed {
     }
 
     /// Returns the most severe status that the health checks give the group.
-    fn checked(&self, group: StickId) -> Status {
+    pub fn checked(&self, group: StickId) -> Status {
         let of_group = self.health_statuses.iter().filter(|it| it.group == group);
         of_group.fold(Status::Up, |worst, it| worst.max(it.status))
     }

@@ -2,6 +2,7 @@
 //! while the thread that applies the log changes it.
 
 use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::ops::DerefMut;
 use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -17,6 +18,7 @@ use super::history::StatusHistory;
 use super::idle_checks::IdleChecks;
 use super::questions::Questions;
 use super::shard::Shard;
+use crate::config::ServiceId;
 use crate::groups::{GroupRegistry, StickId};
 use crate::stick_table::counts::GroupCounts;
 use crate::stick_table::listing::{ListedEntry, Moment, Shard as _, Sharded};
@@ -52,6 +54,9 @@ pub struct Replica {
     counts: Mutex<Counts>,
     pub(super) idle_checks: IdleChecks,
     pub(super) questions: Questions,
+    /// For each service with `key = "everybody"`, the log index at which a claim last changed its
+    /// group. Snapshots lack these indexes; a node that needs a snapshot reviews all its sessions.
+    pub(super) overruled_at: Mutex<HashMap<ServiceId, Index>>,
     version: AtomicU16,
     pub(super) newest_version: AtomicU16,
     /// The total size of the pages that are currently kept as copies for a snapshot.
@@ -135,6 +140,7 @@ impl Replica {
             counts: Mutex::default(),
             idle_checks: IdleChecks::default(),
             questions: Questions::default(),
+            overruled_at: Mutex::default(),
             version: AtomicU16::new(1),
             newest_version: AtomicU16::new(1),
             snapshot_bytes: Arc::default(),
@@ -187,6 +193,24 @@ impl Replica {
         })?;
         let entry = shard.entry(slot);
         Some((entry.key().to_key(), self.as_seen(entry)))
+    }
+
+    /// Returns whether `key` is that of a service with `key = "everybody"`, whose stick has got another
+    /// group than `group` from a claim.
+    pub(super) fn is_overruled(&self, key: KeyRef<'_>, group: StickId) -> bool {
+        let at = self.overruled_at.locked().get(&key.ip.service()).copied();
+        self.stick(key)
+            .is_some_and(|it| it.group != group && Some(it.version) == at)
+    }
+
+    /// Returns the last log index at which a claim changed the group of a service with `key = "everybody"`.
+    pub(crate) fn last_overruled_at(&self) -> Index {
+        self.overruled_at
+            .locked()
+            .values()
+            .copied()
+            .max()
+            .unwrap_or_default()
     }
 
     fn as_seen(&self, entry: &Entry) -> ReplicaEntry {

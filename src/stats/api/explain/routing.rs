@@ -2,12 +2,15 @@
 
 use super::Outcome;
 use super::forecast::{Forecast, Forecaster};
+use crate::cluster::ClusterView;
 use crate::config::Balance;
 use crate::groups::{Group, Status};
 use crate::net::address::Port;
 use crate::proxy::End;
 use crate::stats::api::health::shown_status;
 use crate::stick_table::listing::EntryView;
+use crate::stick_table::replicated::node::differing_files::Obstacle;
+use crate::stick_table::route::StickTable;
 use crate::stick_table::{
     KeyRef, awaits_first_checks, candidates_for, evictable, exclusions, is_refused_strictly,
     kept_group, possible_groups, why_no_group,
@@ -44,6 +47,12 @@ impl Forecaster<'_> {
         if let Some(group) = kept_group(groups, stick.group, (port, key), state, now) {
             return self.stay(forecast, stick, group, port);
         }
+        if let Some(cluster) = self.cluster()
+            && groups.of_stick(stick.group).is_none()
+            && cluster.node.is_served(stick.group, groups)
+        {
+            return self.leave_missing(forecast, cluster, stick, port);
+        }
         let leaves = |group: &Group, why| format!("it leaves {}, {why}", group.title());
         forecast.note(match groups.of_stick(stick.group) {
             None => "the group of its stick is no longer configured".to_owned(),
@@ -54,6 +63,41 @@ impl Forecaster<'_> {
             Some(it) => leaves(it, "since another comes first (failback, clients)"),
         });
         self.choose(forecast, key, port, Cause::LeavesGroup);
+    }
+
+    /// Adds the forecast for a known client whose group only other nodes have.
+    fn leave_missing(
+        &self,
+        forecast: &mut Forecast,
+        cluster: &ClusterView,
+        stick: &EntryView,
+        port: Port,
+    ) {
+        let (groups, key) = (&self.generation.groups, stick.key.as_ref());
+        forecast.note(format!(
+            "its {}",
+            cluster.describe_missing(groups, stick.group)
+        ));
+        let why = match cluster
+            .node
+            .differing_files()
+            .obstacle(groups, key, port, stick.group)
+        {
+            None => {
+                forecast.note("it leaves that group, unless it has a connection at another node");
+                return self.choose(forecast, key, port, Cause::LeavesGroup);
+            }
+            Some(Obstacle::Settings) if key.ip.is_everybody() => "of key = \"everybody\"",
+            Some(Obstacle::Settings) => "of no_quorum = \"refuse\", or a node of an old version",
+            Some(Obstacle::Discovered) => "the group comes from discover",
+            Some(Obstacle::ConnectedElsewhere) => "it has a connection at another node",
+            Some(Obstacle::NoWorkingGroup) => "no working group of this node takes it",
+        };
+        forecast.add(
+            Outcome::Refused,
+            format!("it keeps that group because {why}"),
+        );
+        forecast.advise("give all nodes the same groups, and reload them");
     }
 
     /// Adds the forecast for a known client whose stick points to the usable `group`.

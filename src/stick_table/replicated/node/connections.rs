@@ -6,7 +6,7 @@ use tcpffee_raft::ids::{Index, LogTime, NodeTime};
 
 use super::context::Context;
 use super::lookups::Lookups;
-use super::proposals::{Proposer, Purpose, QueuedOp};
+use super::proposals::Proposer;
 use super::records::{FALLBACK, Records};
 use super::reports::Reports;
 use crate::groups::StickId;
@@ -132,12 +132,9 @@ impl Connections {
         let before = entry.visits.max(visits);
         entry.visits = self.with_connection(key, before, seen, now);
         if entry.visits != before && visits.is_answered() {
-            self.proposer.push(QueuedOp {
-                op: Op::Returned {
-                    key: key.to_key(),
-                    version: seen.version,
-                },
-                purpose: Purpose::Notice,
+            self.proposer.notify(Op::Returned {
+                key: key.to_key(),
+                version: seen.version,
             });
         }
         shard.answer(slot, false)

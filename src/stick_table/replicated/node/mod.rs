@@ -21,6 +21,7 @@
 
 mod connections; // routes known clients by the replica, and tracks their connections
 mod context; // the state that all parts of the node share
+pub(crate) mod differing_files; // serves clients while the nodes' files list different groups
 mod fallback; // serves clients without a leader, and adds them to the log afterwards
 mod gathering; // delays operations under load, so that more share a batch
 mod leader_duties; // the operations that only the leader proposes
@@ -167,6 +168,10 @@ impl Node {
     /// sticks, for statistics and commands.
     pub(crate) fn fallback(&self) -> &Fallback {
         &self.fallback
+    }
+
+    pub(crate) fn differing_files(&self) -> &differing_files::DifferingFiles {
+        &self.lookups.differing_files
     }
 
     pub(crate) fn operators(&self) -> &Operators {

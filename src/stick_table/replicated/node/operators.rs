@@ -293,17 +293,14 @@ impl Operators {
         let Some(version) = seen.map(|it| it.version) else {
             return Vec::new();
         };
-        let key = || key.clone();
-        let unreached = (!is_disabled).then(|| Op::Unreached {
-            key: key(),
-            version,
-        });
-        let fail_over = Op::FailOver {
-            key: key(),
-            version,
-            to,
+        let mut ops = if is_disabled {
+            Vec::new()
+        } else {
+            self.cx.leave_dead_group(key, version, from)
         };
-        unreached.into_iter().chain([fail_over]).collect()
+        let key = key.clone();
+        ops.push(Op::FailOver { key, version, to });
+        ops
     }
 
     /// Returns the nodes that the leader has unregistered because they were silent. An import does

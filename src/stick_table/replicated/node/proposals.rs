@@ -199,6 +199,12 @@ impl Proposer {
         self.cx.replica.bell.ring();
     }
 
+    /// Queues an operation whose result nobody waits for.
+    pub fn notify(&self, op: Op) {
+        let purpose = Purpose::Notice;
+        self.push(QueuedOp { op, purpose });
+    }
+
     pub fn is_under_load(&self) -> bool {
         self.timer.get().is_some() && self.queue.locked().gathering.is_under_load(Instant::now())
     }

@@ -310,7 +310,13 @@ impl Reports {
         let entry = shard.entry(slot).filter(|entry| entry.version == version)?;
         let is_unanswered = entry.may_be_unanswered && self.cx.replica.is_unanswered(key.as_ref());
         let state = self.cx.replica.state_of(key.as_ref());
-        let is_placing = state == Some(EntryState::Placing);
+        // While files differ, clients also leave a dead server by `Op::Place`. Their attempts to reach
+        // that server must not cancel the move.
+        let agreed = self.cx.replica.peek_agreed();
+        let is_stranded = || {
+            self.cx.is_dead(entry.group) && agreed.groups.keys().any(|&it| agreed.differs_in(it))
+        };
+        let is_placing = state == Some(EntryState::Placing) && !is_stranded();
         let op = if is_unanswered && entry.is_answered && !is_placing {
             Op::Renew {
                 key: key.clone(),

@@ -199,6 +199,12 @@ impl StickTable for Node {
         Some(self.cx.cut_off_at())
     }
 
+    fn is_overruled(&self, key: KeyRef<'_>, group: StickId) -> bool {
+        self.cx.replica.is_overruled(key, group)
+            && !self.phase().is_alone()
+            && !mutated!(KeepsOverruledConnections)
+    }
+
     fn abandoned(&self, entry: EntryRef, at: Millis) {
         let own = self
             .fallback
@@ -242,6 +248,18 @@ impl Node {
                 .then(|| self.fallback.route_alone(request));
         }
         let assignment = self.connections.hit(request.client, now)?;
+        let (files, groups, port) = (self.differing_files(), request.groups, request.port);
+        if groups.of_stick(assignment.group).is_none() {
+            if files.has_to_leave(groups, request.client, port, assignment.group) {
+                self.abandoned(assignment.stick, request.now);
+                return None;
+            }
+            files.note_route(
+                groups,
+                (request.client.new_key().ip, port),
+                Route::Group(assignment),
+            );
+        }
         count(&self.cx.counters.hits);
         Some(Route::Group(assignment))
     }

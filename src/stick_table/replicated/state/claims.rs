@@ -19,6 +19,7 @@ use crate::stick_table::replicated::capability::Capability;
 use crate::stick_table::replicated::entry::{Entry, EntryState, USE_UNKNOWN, after};
 use crate::stick_table::replicated::ops::{Claim, Outcome};
 use crate::stick_table::store::shard_of;
+use crate::util::locks::Lock;
 
 /// Clients that were served without a leader may fill the table up to this multiple of its limit.
 /// The room is needed because log time stands still without a leader, so the table still has sticks
@@ -98,6 +99,12 @@ impl TableState {
             });
         } else if self.replaces(claim, entry, is_contested, now) {
             has_won = is_contested;
+            if key.ip.is_everybody() {
+                replica
+                    .overruled_at
+                    .locked()
+                    .insert(key.ip.service(), now.index);
+            }
             self.entries
                 .change(&mut shard, at, slot, |entry| *entry = claimed);
         }

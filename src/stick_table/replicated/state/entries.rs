@@ -101,7 +101,7 @@ impl Entries {
         self.account(None, Some(Facts::of(entry, at, slot)));
         self.replica.idle_checks.note(None, Some(entry));
         self.occasion
-            .inspect(|it| it.report(entry.key(), None, Some(entry)));
+            .inspect(|it| it.report(entry.key(), None, Some(entry), &self.replica));
         slot
     }
 
@@ -122,7 +122,7 @@ impl Entries {
         self.account(Some(before), Some(Facts::of(entry, at, slot)));
         self.replica.idle_checks.note(mark_before, Some(entry));
         self.occasion
-            .inspect(|it| it.report(entry.key(), settled, Some(entry)));
+            .inspect(|it| it.report(entry.key(), settled, Some(entry), &self.replica));
     }
 
     /// Removes a stick, and updates the derived counts and indexes.
@@ -131,7 +131,7 @@ impl Entries {
         self.account(Some(Facts::of(&entry, at, slot)), None);
         self.replica.idle_checks.note(mark(&entry), None);
         self.occasion
-            .inspect(|it| it.report(entry.key(), it.settled(&entry), None));
+            .inspect(|it| it.report(entry.key(), it.settled(&entry), None, &self.replica));
     }
 
     /// Allocates and returns the serial for a new stick.

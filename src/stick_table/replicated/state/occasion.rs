@@ -8,6 +8,7 @@ use crate::stick_table::history::{self, Cause};
 use crate::stick_table::listing::ListedEntry;
 use crate::stick_table::replicated::entry::{Entry, EntryState};
 use crate::stick_table::replicated::ops::Op;
+use crate::stick_table::replicated::replica::Replica;
 
 /// The log entry that is being applied, as far as it explains changes of sticks.
 #[derive(Clone, Copy, Debug)]
@@ -55,14 +56,30 @@ impl Occasion {
     }
 
     /// Reports a change of the stick with this key. `after` is `None` if the stick was deleted.
-    pub(super) fn report(self, key: KeyRef<'_>, before: Option<Settled>, after: Option<&Entry>) {
+    pub(super) fn report(
+        self,
+        key: KeyRef<'_>,
+        before: Option<Settled>,
+        after: Option<&Entry>,
+        replica: &Replica,
+    ) {
         let settled = after.and_then(|it| self.settled(it));
         if before.map(|it| it.stick) == settled.map(|it| it.stick) {
             return;
         }
         if let Some(Settled { stick, cause }) = before {
             let implied = after.map_or(Cause::Evicted, |_| self.cause.unwrap_or(Cause::GroupOut));
-            history::left(key, stick.0, cause.unwrap_or(implied));
+            let agreed = replica.peek_agreed();
+            let differs = || {
+                agreed.differs_in(stick.0) || after.is_some_and(|it| agreed.differs_in(it.group))
+            };
+            // While files differ, nodes move clients with the operations of failback and of operators.
+            let cause = match cause.unwrap_or(implied) {
+                Cause::Outranked if !agreed.is_usable(stick.0) => Cause::GroupOut,
+                Cause::Outranked | Cause::Placed if differs() => Cause::FilesDiffer,
+                cause => cause,
+            };
+            history::left(key, stick.0, cause);
         }
         if let Some(Settled { stick, .. }) = settled {
             history::arrived(key, stick.0);

@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex};
 
 use tcpffee_raft::ids::{Index, LogTime};
 
+use super::conflicts::Conflicts;
 use super::copies::COPY_DELAY_MS;
 use super::{Absence, Contact, Fallback, PER_TICK};
 use crate::groups::StickId;
@@ -75,6 +76,7 @@ pub(in super::super) struct Claims {
     /// The keys for which an `Op::Claim` is in flight. There is at most one for each key, because
     /// the log could treat the first as a conflicting assignment and reject the second.
     claims_out: Mutex<HashSet<Key>>,
+    conflicts: Mutex<Conflicts>,
 }
 
 impl Claims {
@@ -92,6 +94,7 @@ impl Claims {
             reports: Arc::clone(reports),
             fallback: Arc::clone(fallback),
             claims_out: Mutex::default(),
+            conflicts: Mutex::default(),
         }
     }
 
@@ -100,6 +103,7 @@ impl Claims {
     pub fn claim_some(&self, progress: &mut ClaimProgress) {
         let Some(absence) = self.absence_to_claim() else {
             *progress = ClaimProgress::NotBegun;
+            *self.conflicts.locked() = Conflicts::default();
             return;
         };
         let (waiting, unanswered) = self.proposer.lengths();
@@ -176,8 +180,19 @@ impl Claims {
             self.fallback.table.remove_stick(used.key.as_ref(), now);
             return;
         }
+        let Some(must_yield) = self
+            .conflicts
+            .locked()
+            .must_yield(&self.cx, &self.proposer, &used)
+        else {
+            return;
+        };
         if !self.claims_out.locked().insert(used.key.clone()) {
             return;
+        }
+        if must_yield {
+            // With these values, the log's stick counts as that of a majority, which always wins.
+            return self.push_claim(used, 0, Some(LogTime(0)));
         }
         let (fallback, key) = (&self.fallback, &used.key);
         let since = fallback
@@ -395,8 +410,7 @@ impl Claims {
                     serial,
                     expires,
                 };
-                let purpose = Purpose::Notice;
-                self.proposer.push(QueuedOp { op, purpose });
+                self.proposer.notify(op);
             }
         }
         next

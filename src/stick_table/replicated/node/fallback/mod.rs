@@ -13,6 +13,7 @@
 //! while the replica follows a log in which other nodes renew the sticks.
 
 mod claims; // adds the fallback table's clients to the log when a leader is back
+mod conflicts; // asks other nodes whether they still serve a client that this node has moved
 mod copies; // exchanges sticks with other nodes, and keeps old copies from undoing changes
 mod holds; // releases old holds that keep clients at a dead server
 mod listing; // lists the replica and the fallback table as one table

@@ -10,7 +10,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use tcpffee_raft::ids::Index;
+use tcpffee_raft::ids::{Index, LogTime};
 
 use crate::config::GroupId;
 use crate::groups::{Connecting, Groups, StickId};
@@ -24,6 +24,7 @@ use crate::util::clock::{Millis, in_ms};
 use crate::util::locks::Lock;
 
 use super::context::Context;
+use super::differing_files::{DifferingFiles, LookupPlan};
 use super::fallback::{Claims, Fallback};
 use super::proposals::{Proposer, Purpose, QueuedOp};
 use super::records::{LookupKind, PendingLookup, Proposed, Records, Shard, Waiter};
@@ -38,6 +39,7 @@ pub(super) struct Lookups {
     fallback: Arc<Fallback>,
     claims: Arc<Claims>,
     balancer: Balancer,
+    pub differing_files: DifferingFiles,
 }
 
 impl Lookups {
@@ -55,13 +57,18 @@ impl Lookups {
             fallback: Arc::clone(fallback),
             claims: Arc::clone(claims),
             balancer: Balancer::default(),
+            differing_files: DifferingFiles::new(cx, records, proposer),
         }
     }
 
     /// Starts a lookup of the client's group through the log, or joins a lookup that is already
     /// pending. Returns `Route::Wait`; the connection gets its group later.
     pub fn ask_log(&self, ask: &RouteRequest<'_>) -> Route {
-        self.look_up(ask, self.waiter(ask))
+        let followed = self.differing_files.followed_key(ask.groups, ask.client);
+        let client = followed
+            .as_ref()
+            .map_or(ask.client, |it| Client::Key(it.as_ref()));
+        self.look_up(&RouteRequest { client, ..*ask }, self.waiter(ask))
     }
 
     /// Starts a lookup like [`Lookups::ask_log`], for a connection that cannot use its client's
@@ -111,7 +118,7 @@ impl Lookups {
             return Route::Wait;
         }
         drop(shard);
-        self.queue_lookup(key.to_key(), kind, ask.port, group);
+        self.queue_lookup(key.to_key(), kind, ask.port, group, waiter.is_leaving);
         self.proposer.propose_queued();
         Route::Wait
     }
@@ -170,7 +177,14 @@ impl Lookups {
         }
     }
 
-    fn queue_lookup(&self, key: Key, kind: LookupKind, port: Port, group: Option<StickId>) {
+    fn queue_lookup(
+        &self,
+        key: Key,
+        kind: LookupKind,
+        port: Port,
+        group: Option<StickId>,
+        is_leaving: bool,
+    ) {
         if self.cx.phase.get().is_starting() {
             return self.defer_lookup(&key, kind);
         }
@@ -178,19 +192,32 @@ impl Lookups {
             self.defer_lookup(&key, kind);
             return self.claims.claim_now(&unclaimed);
         }
-        count(&self.cx.counters.asks);
+        let plan = self.cx.with_groups(|groups| {
+            self.differing_files.prepare_lookup(
+                groups,
+                (kind.client(&key), port),
+                group,
+                is_leaving,
+            )
+        });
         let client = match kind {
             LookupKind::Key => ClientKey::Key(key.clone()),
             LookupKind::Latest => ClientKey::LatestOf(key.ip),
         };
-        self.proposer.push(QueuedOp {
-            op: if port.is_udp() {
-                Op::AssignUnanswered { client, group }
-            } else {
-                Op::Assign { client, group }
+        let op = match plan.unwrap_or(LookupPlan::Assign) {
+            LookupPlan::Assign if port.is_udp() => Op::AssignUnanswered { client, group },
+            LookupPlan::Assign => Op::Assign { client, group },
+            LookupPlan::Place(group) => Op::Place {
+                key: key.clone(),
+                group,
+                close: false,
             },
-            purpose: Purpose::Lookup { key, kind },
-        });
+            LookupPlan::Defer => return self.defer_lookup(&key, kind),
+            LookupPlan::Refuse(refusal) => return self.refuse_waiters(&key, kind, refusal),
+        };
+        count(&self.cx.counters.asks);
+        let purpose = Purpose::Lookup { key, kind };
+        self.proposer.push(QueuedOp { op, purpose });
     }
 
     /// Handles the outcome of a lookup that the log has applied at `index`: routes or refuses the
@@ -204,11 +231,22 @@ impl Lookups {
             }
             Outcome::Full => Refusal::TableFull,
         };
-        if let Some(lookup) = self.take_lookup(asked, kind) {
-            for waiter in lookup.waiters {
-                self.cx.complete(waiter, Route::Refuse(refusal));
-            }
+        self.refuse_waiters(asked, kind, refusal);
+    }
+
+    fn refuse_waiters(&self, key: &Key, kind: LookupKind, refusal: Refusal) {
+        for waiter in self.take_lookup(key, kind).unwrap_or_default().waiters {
+            self.complete(key, waiter, Route::Refuse(refusal));
         }
+    }
+
+    /// Delivers the result of a lookup to a waiting connection.
+    fn complete(&self, key: &Key, waiter: Waiter, route: Route) {
+        self.cx.with_groups(|it| {
+            self.differing_files
+                .note_route(it, (key.ip, waiter.port), route)
+        });
+        self.cx.complete(waiter, route);
     }
 
     /// Routes the connections that wait for a lookup, using the stick that the log has returned.
@@ -233,6 +271,18 @@ impl Lookups {
                 slice: given.slice.as_deref(),
             },
         };
+        // Repeat the lookup if the client must leave the returned group. The replica may not have shown
+        // that group when the lookup was sent.
+        let has_to_leave = |groups: &Groups| {
+            let first = lookup.waiters.first().filter(|_| key == asked.as_ref());
+            first.is_some_and(|it| {
+                self.differing_files
+                    .has_to_leave(groups, Client::Key(key), it.port, given.group)
+            })
+        };
+        if !given.provisional && self.cx.with_groups(has_to_leave) == Some(true) {
+            return self.put_back(asked, kind, lookup);
+        }
         let (mut shard, slot) = self.records.find_or_insert(key);
         let known = shard.entry(slot);
         if lookup.waiters.is_empty() {
@@ -256,8 +306,12 @@ impl Lookups {
         }
         shard.use_entry(slot, given.into());
         let is_only_waiter = lookup.waiters.len() == 1;
-        let created = given.created && is_only_waiter;
+        let is_placed = given.version == index && !given.provisional;
+        let created = (given.created || is_placed) && is_only_waiter;
         if let Some(entry) = shard.entry_mut(slot) {
+            if is_placed && entry.activity == LogTime(0) {
+                (entry.is_placed, entry.is_provisional) = (true, true);
+            }
             entry.is_movable = created && entry.connecting == 0 && entry.open == 0;
             entry.known_at = entry.known_at.max(index);
         }
@@ -267,7 +321,7 @@ impl Lookups {
             .collect();
         drop(shard);
         for (waiter, answer) in answers {
-            self.cx.complete(waiter, Route::Group(answer));
+            self.complete(asked, waiter, Route::Group(answer));
         }
     }
 
@@ -279,13 +333,10 @@ impl Lookups {
             .table()
             .use_of(key.as_ref(), self.cx.runtime.running_time());
         if let Some(own) = own.filter(|it| it.group != given.group) {
-            self.proposer.push(QueuedOp {
-                op: Op::Move {
-                    key: own.key,
-                    version: given.version,
-                    to: own.group,
-                },
-                purpose: Purpose::Notice,
+            self.proposer.notify(Op::Move {
+                key: own.key,
+                version: given.version,
+                to: own.group,
             });
         }
     }
@@ -397,6 +448,7 @@ impl Lookups {
             return;
         };
         let at = (first.port, first.slot_in);
+        let is_leaving = lookup.waiters.iter().any(|it| it.is_leaving);
         // Send the lookup as a TCP lookup if any TCP connection waits for it, because the log may
         // postpone UDP lookups while a flood of UDP clients overfills the table.
         let mut ports = lookup.waiters.iter().map(|waiter| waiter.port);
@@ -408,7 +460,7 @@ impl Lookups {
         let group = proposed.as_ref().map(|it| it.group);
         if proposed.is_none() && !self.may_have_entry(key) {
             for waiter in lookup.waiters {
-                self.cx.complete(waiter, Route::Refuse(Refusal::NoGroup));
+                self.complete(key, waiter, Route::Refuse(Refusal::NoGroup));
             }
             return;
         }
@@ -428,7 +480,7 @@ impl Lookups {
             });
         }
         drop(shard);
-        self.queue_lookup(key.clone(), kind, port, group);
+        self.queue_lookup(key.clone(), kind, port, group, is_leaving);
     }
 
     /// Returns whether the log may have a stick for the key. If so, a lookup is useful even without

@@ -48,7 +48,7 @@ impl Lookups {
             drop(shard);
             // The stick was replaced: another connection of the client may have got a new group
             // meanwhile. If the server is dead, look the client up again.
-            return match refused && self.is_dead(failed) {
+            return match refused && self.cx.is_dead(failed) {
                 true => self.ask_again(ask),
                 false => keeps_group,
             };
@@ -71,13 +71,29 @@ impl Lookups {
             self.leave(&mut shard, answer.stick);
             drop(shard);
             return if has_lost_server {
-                self.ask_for_another(ask, &key, |key| Op::Unreached { key, version })
-            } else if refused && has_left && self.is_dead(failed) {
+                self.ask_for_another(ask, &key, self.cx.leave_dead_group(&key, version, failed))
+            } else if refused && has_left && self.cx.is_dead(failed) {
                 self.ask_again(ask)
             } else {
+                if self.cx.is_dead(failed) {
+                    self.differing_files
+                        .note_route(ask.groups, (key.ip, ask.port), keeps_group);
+                }
                 keeps_group
             };
         };
+        if entry.is_placed {
+            // Give the stick up, and look the client up again with `to` as its preferred group. Stop
+            // if a lookup has led back to a group that was tried.
+            self.leave(&mut shard, answer.stick);
+            drop(shard);
+            if tried.iter().filter(|&&it| it == failed).count() > 1 {
+                return keeps_group;
+            }
+            self.proposer.propose_queued();
+            let slot_in = Some(ask.groups.number_for(to));
+            return self.ask_again(&RouteRequest { slot_in, ..*ask });
+        }
         let (version, serial) = (entry.version, entry.serial);
         if let Some(entry) = shard.referenced_mut(answer.stick) {
             entry.is_movable = false;
@@ -122,15 +138,8 @@ impl Lookups {
         is_idle
             && !self.cx.uses_fallback()
             && seen.is_some_and(|seen| is_settled(&seen) && seen.expires != HELD)
-            && self.is_dead(entry.group)
+            && self.cx.is_dead(entry.group)
             && !candidates_for(ask.groups, ask.port, key, tried, ask.now).is_empty()
-    }
-
-    /// Returns whether failing health checks alone have taken the group out, so that its clients
-    /// may get another group.
-    fn is_dead(&self, group: StickId) -> bool {
-        let is_understood = Capability::IdleChecks.is_in(self.cx.replica.version());
-        is_understood && self.cx.replica.peek_agreed().is_out_by_checks(group)
     }
 
     /// Asks the log for another group if a known client should leave its current one. That is the
@@ -175,16 +184,13 @@ impl Lookups {
             version,
             at_once,
         };
-        leaves.then(|| self.ask_for_another(ask, &key.to_key(), leave))
+        leaves.then(|| self.ask_for_another(ask, &key.to_key(), vec![leave(key.to_key())]))
     }
 
-    /// Queues the operation built by `op`, which lets the client leave its group, followed by a
+    /// Queues `ops`, which let the client leave its group, followed by a
     /// lookup. The connection waits, and then uses whichever group the log has for the client.
-    fn ask_for_another(&self, ask: &RouteRequest<'_>, key: &Key, op: impl Fn(Key) -> Op) -> Route {
-        self.proposer.push(QueuedOp {
-            op: op(key.clone()),
-            purpose: Purpose::Notice,
-        });
+    fn ask_for_another(&self, ask: &RouteRequest<'_>, key: &Key, ops: Vec<Op>) -> Route {
+        ops.into_iter().for_each(|it| self.proposer.notify(it));
         let client = Client::Key(key.as_ref());
         self.ask_again(&RouteRequest { client, ..*ask })
     }
@@ -254,14 +260,16 @@ impl Lookups {
             && let Some(entry) = &mut record.entry
         {
             entry.is_moving = true;
-            let key = record.key.clone();
+            let (key, version) = (record.key.clone(), entry.version);
             self.proposer.push(QueuedOp {
-                op: Op::GiveUp {
-                    key: key.clone(),
-                    version: entry.version,
+                // Other nodes may be using a placed stick, and `Op::HungUp` asks them first.
+                op: if entry.is_placed {
+                    Op::HungUp { key, version }
+                } else {
+                    Op::GiveUp { key, version }
                 },
                 purpose: Purpose::GiveUp {
-                    key,
+                    key: record.key.clone(),
                     serial: entry.serial,
                 },
             });

@@ -73,6 +73,9 @@ pub(in super::super) struct LocalEntry {
     pub is_first_use_due: bool,
     /// Whether the stick is new, and no connection has ended here except by a hang-up.
     pub is_unproven: bool,
+    /// Whether this node has created the stick by `Op::Place`. Only this node treats such a stick as
+    /// provisional, so `Op::Move` and `Op::GiveUp` have no effect on it.
+    pub is_placed: bool,
     pub hold: Hold,
     /// The time, by this node's clock, at which a connection of the client was last established or
     /// reported activity.

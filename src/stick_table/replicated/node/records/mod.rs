@@ -352,6 +352,7 @@ impl Shard {
             visits: Visits::Connected,
             is_first_use_due: false,
             is_unproven: false,
+            is_placed: false,
             hold: Hold::No,
             active_at: Millis(0),
         }))

@@ -1,0 +1,321 @@
+//! The nodes' files list different servers. Clients of a node with a working server must be served,
+//! must not be moved by a node that they do not use, and must keep their servers when the files agree.
+
+use std::collections::BTreeMap;
+
+use tcpffee_test_support::rng::Rng;
+
+use super::files::{File, Server};
+use super::odds::{CALM, Odds};
+use super::outages::{FOREVER, await_rejoin};
+use super::servers::Outage;
+use super::world::World;
+use super::{assert_no_violation, seeds};
+use crate::config::NoQuorum;
+use crate::groups::Status;
+
+const CLIENTS: u32 = 6;
+/// The time within which all nodes have applied a reload, or the return of a server.
+const SETTLE_MS: u64 = 2_000;
+/// The time within which clients can leave a server that has lost its power.
+const LEAVE_MS: u64 = 5_000;
+const LASTING: Odds = Odds {
+    expiration: 60,
+    ..CALM
+};
+
+/// Returns a file with the servers whose numbers are listed.
+fn file(listed: &[u8]) -> File {
+    let mut file = File::default();
+    for group in &mut file.0 {
+        group.is_removed = !listed.contains(&group.server.0);
+    }
+    file
+}
+
+fn started(seed: u64, nodes: usize, odds: Odds) -> World {
+    let mut world = World::new(seed, nodes, 0, odds);
+    world.follows_files = false;
+    world.run(SETTLE_MS);
+    world
+}
+
+fn reload(world: &mut World, host: usize, listed: &[u8]) {
+    world.reload(host, file(listed));
+    world.run(SETTLE_MS);
+}
+
+fn has(world: &World, host: usize, server: Server) -> bool {
+    world.hosts[host].with_group(server, |_| ()).is_some()
+}
+
+fn power_off(world: &mut World, server: Server) {
+    world.set_outage(
+        server,
+        Outage {
+            until: FOREVER,
+            is_silent: true,
+            ..Outage::default()
+        },
+    );
+    world.run(LEAVE_MS);
+}
+
+/// Connects the regular clients and a new one to a node, and leaves some connections open. Each client
+/// must be served, by its server in `known` if the node has that server.
+fn expect_served(world: &mut World, host: usize, known: &mut BTreeMap<u32, Server>) {
+    world.new_key += 1;
+    for client in (0..CLIENTS).chain([world.new_key]) {
+        let until = *world.rng.pick(&[0, 0, FOREVER]);
+        let got = world.connect_for(host, client, until);
+        let kept = known.remove(&client).filter(|&it| has(world, host, it));
+        if got.is_none() || kept.is_some_and(|it| got != Some(it)) {
+            let text = format!("client {client} of {kept:?} gets {got:?} on node {host}");
+            world.history.fail_client(client, world.now, text);
+        }
+        known.extend(got.map(|it| (client, it)));
+    }
+}
+
+/// Sends random clients to all nodes. No client may have open connections to two servers.
+fn use_all_nodes(world: &mut World) {
+    let hosts = 0..world.hosts.len();
+    hosts.clone().for_each(|it| world.close_all(it));
+    world.traffic = None;
+    world.odds.connect_fails_percent = 8;
+    for _ in 0..600 {
+        world.step();
+        let mut servers = BTreeMap::new();
+        let open = Vec::from_iter(hosts.clone().flat_map(|it| world.open_connections(it)));
+        for (client, server) in open {
+            if *servers.entry(client).or_insert(server) != server {
+                world.history.fail_client(
+                    client,
+                    world.now,
+                    format!("client {client} has two servers"),
+                );
+            }
+        }
+    }
+    world.odds.connect_fails_percent = 0;
+}
+
+/// Runs a cluster through rounds in which each node gets a random list of servers, and returns it.
+pub fn after_differing_files(seed: u64) -> World {
+    const LISTS: [&[u8]; 7] = [&[0], &[1], &[2], &[0, 1], &[0, 2], &[1, 2], &[0, 1, 2]];
+    let mut rng = Rng::new(seed);
+    let odds = Odds {
+        disables: rng.percent(50),
+        discover: rng.percent(15).into(),
+        udp_percent: *rng.pick(&[0, 0, 30]),
+        delay_ms: *rng.pick(&[10, 10, 80]),
+        ..LASTING
+    };
+    let mut world = started(seed, *rng.pick(&[2, 3]), odds);
+    (world.keys, world.odds.discover) = (CLIENTS, 0);
+    let nodes = world.hosts.len();
+    for _ in 0..3 {
+        let (active, mut known) = (world.some_host(), BTreeMap::new());
+        world.move_address(active);
+        world.run(SETTLE_MS);
+        expect_served(&mut world, active, &mut known);
+        let lists = Vec::from_iter((0..nodes).map(|_| *rng.pick(&LISTS)));
+        for (host, listed) in lists.iter().enumerate() {
+            reload(&mut world, host, listed);
+            if host != active && rng.percent(15) {
+                world.switch_off(host, rng.between(100, 6_000));
+                world.run(6_000);
+                await_rejoin(&mut world);
+            }
+            expect_served(&mut world, active, &mut known);
+        }
+        if let Some(leader) = world.leader.filter(|_| rng.percent(50)) {
+            world.resign(leader);
+        }
+        if lists[active].len() > 1 {
+            let dead = Server(*rng.pick(lists[active]));
+            power_off(&mut world, dead);
+            known.retain(|_, it| *it != dead);
+            expect_served(&mut world, active, &mut known);
+            world.set_outage(dead, Outage::default());
+            world.run(SETTLE_MS);
+        }
+        if rng.percent(50) {
+            use_all_nodes(&mut world);
+            known.clear();
+        }
+        for host in 0..nodes {
+            world.reload(host, file(lists[active]));
+        }
+        world.run(SETTLE_MS);
+        for host in 0..nodes {
+            expect_served(&mut world, host, &mut known);
+        }
+    }
+    world
+}
+
+#[test]
+#[ignore = "takes long"]
+fn clients_are_served_and_keep_their_servers_while_files_differ() {
+    for seed in seeds() {
+        assert_no_violation(seed, &after_differing_files(seed));
+    }
+}
+
+#[test]
+fn a_connection_at_another_node_keeps_a_client_in_its_missing_group() {
+    for others in [&[0, 1][..], &[0]] {
+        let mut world = started(0, 2, LASTING);
+        assert_eq!(world.open(1, 7), Server(0));
+        reload(&mut world, 1, others);
+        reload(&mut world, 0, &[1]);
+        assert_eq!(world.visit(0, 7), None);
+        assert_eq!(
+            world.hosts[0].node.differing_files().recent_resets().len(),
+            1
+        );
+        assert_eq!(world.visit(1, 7), Some(Server(0)));
+        world.close_all(1);
+        world.run(500);
+        assert_eq!(world.visit(0, 7), Some(Server(1)));
+    }
+}
+
+#[test]
+fn with_refuse_or_everybody_differing_files_move_nobody() {
+    for (no_quorum, is_for_everybody) in [(NoQuorum::Refuse, false), (NoQuorum::Assign, true)] {
+        let mut world = started(
+            0,
+            3,
+            Odds {
+                no_quorum,
+                is_for_everybody,
+                ..LASTING
+            },
+        );
+        assert_eq!(world.visit(1, 7), Some(Server(0)));
+        reload(&mut world, 0, &[1]);
+        assert_eq!([0, 1].map(|it| world.visit(it, 7)), [None, Some(Server(0))]);
+        reload(&mut world, 1, &[0]);
+        assert_eq!(
+            world.hosts[0].with_group(Server(1), |it| it.status()),
+            Some(Status::Draining)
+        );
+        assert_eq!(world.visit(0, 8), None);
+    }
+}
+
+#[test]
+fn a_client_keeps_a_discovered_group_that_a_node_lacks() {
+    let mut world = started(
+        0,
+        2,
+        Odds {
+            discover: 1,
+            ..LASTING
+        },
+    );
+    let is_discovered = |it: Server| Server::DISCOVERED.contains(&it);
+    let client = (0..9)
+        .find(|&it| world.visit(1, it).is_some_and(is_discovered))
+        .unwrap();
+    world.hosts[0].machine.odds.discover = 0;
+    reload(&mut world, 0, &[0, 1]);
+    assert_eq!(world.visit(0, client), None);
+    assert!(world.visit(1, client).is_some_and(is_discovered));
+}
+
+#[test]
+fn the_vote_counts_for_a_group_that_the_leader_lacks_and_a_tie_does_not() {
+    for (disables, no_quorum) in [(false, NoQuorum::Refuse), (true, NoQuorum::Assign)] {
+        let mut world = started(
+            0,
+            3,
+            Odds {
+                disables,
+                no_quorum,
+                is_for_everybody: true,
+                ..LASTING
+            },
+        );
+        assert_eq!(world.visit(1, 7), Some(Server(0)));
+        reload(&mut world, 0, &[1, 2]);
+        world.set_outage(
+            Server(0),
+            Outage {
+                until: FOREVER,
+                only_for: Some(2),
+                ..Outage::default()
+            },
+        );
+        world.run(SETTLE_MS);
+        assert_eq!([2, 1].map(|it| world.visit(it, 7)), [None, Some(Server(0))]);
+        // The stick moves without a client's connection.
+        power_off(&mut world, Server(0));
+        world.set_outage(Server(0), Outage::default());
+        world.run(SETTLE_MS);
+        assert_eq!(world.visit(1, 7), Some(Server(1)));
+    }
+}
+
+#[test]
+fn a_disabled_group_stays_out_while_the_leader_loses_and_regains_it() {
+    let mut world = started(
+        0,
+        2,
+        Odds {
+            disables: true,
+            ..LASTING
+        },
+    );
+    let id = world.hosts[1]
+        .with_group(Server(0), |it| it.stick_id)
+        .unwrap();
+    power_off(&mut world, Server(0));
+    for listed in [&[1, 2][..], &[0, 1, 2]] {
+        world.reload(0, file(listed));
+        for _ in 0..400 {
+            world.step();
+            assert!(!world.hosts[0].replica.peek_agreed().is_usable(id));
+        }
+    }
+}
+
+#[test]
+fn a_new_client_of_unshared_groups_leaves_a_server_that_refuses() {
+    let mut world = started(0, 2, LASTING);
+    reload(&mut world, 0, &[0, 1]);
+    reload(&mut world, 1, &[2]);
+    world.set_outage(
+        Server(0),
+        Outage {
+            until: FOREVER,
+            hidden_from: Some(0),
+            ..Outage::default()
+        },
+    );
+    for client in 0..4 {
+        assert_eq!(world.visit(0, client), Some(Server(1)));
+    }
+}
+
+#[test]
+fn unanswered_senders_fill_only_half_of_the_table_with_unshared_groups() {
+    let mut world = started(
+        0,
+        2,
+        Odds {
+            room: 20,
+            ..LASTING
+        },
+    );
+    reload(&mut world, 0, &[0]);
+    reload(&mut world, 1, &[1]);
+    for client in 0..50 {
+        world.send(0, client, 500, false);
+    }
+    world.run(SETTLE_MS);
+    assert_eq!(world.hosts[0].replica.entries(), 10);
+    assert_eq!(world.visit(0, 99), Some(Server(0)));
+}

@@ -1,0 +1,51 @@
+//! Decides whether a node gives new clients to a group that other nodes lack.
+
+use std::collections::HashMap;
+
+use crate::config::{ClientPattern, ServiceId};
+use crate::groups::{Group, Groups};
+use crate::stick_table::replicated::agreed::Agreed;
+
+/// Finds the missing groups of this node that no shared group can stand in for.
+pub(crate) struct LastResort<'a> {
+    agreed: &'a Agreed,
+    groups: &'a Groups,
+    /// For each service examined so far, the `clients` settings of its shared groups that take new
+    /// clients.
+    served: HashMap<ServiceId, Vec<&'a [ClientPattern]>>,
+}
+
+impl<'a> LastResort<'a> {
+    pub fn new(agreed: &'a Agreed, groups: &'a Groups) -> Self {
+        LastResort {
+            agreed,
+            groups,
+            served: HashMap::new(),
+        }
+    }
+
+    /// Returns whether `group` is out only because other nodes lack it, and no shared group would
+    /// take its new clients. A shared group that is reserved for other clients does not count.
+    pub fn includes(&mut self, group: &Group) -> bool {
+        let (agreed, id) = (self.agreed, group.stick_id);
+        if agreed.takes_new(id) || !agreed.is_missing(id) || agreed.is_kept_out(id) {
+            return false;
+        }
+        // A group that the log has disabled stays out, for example because of a hold.
+        if agreed.is_configured(id) && !agreed.is_usable(id) {
+            return false;
+        }
+        let served = self.served.entry(group.service).or_insert_with(|| {
+            let shared = self
+                .groups
+                .of_service(group.service)
+                .filter(|it| agreed.takes_new(it.stick_id));
+            shared.map(|it| &it.settings.clients[..]).collect()
+        });
+        let stands_in = |clients: &&[ClientPattern]| {
+            *clients == group.settings.clients
+                || (clients.is_empty() && !group.settings.service.strict_clients)
+        };
+        !served.iter().any(stands_in) && !mutated!(UsesOnlySharedGroups)
+    }
+}

@@ -1,0 +1,94 @@
+//! The files of a pair list different servers: what clients get, and what operators are told.
+
+use crate::support::cluster::{ClusterConfig, TestCluster, api, network};
+use crate::support::{client, eventually};
+
+/// Returns the configuration of a pair with the named groups `s0` to `s3` that are listed.
+fn listing(servers: &[u32]) -> ClusterConfig {
+    let empty = ClusterConfig::new(&[1, 2], 0).set("no_quorum", "assign");
+    servers.iter().fold(empty, |config, &it| {
+        config
+            .with(|settings| settings.group(it, network::server(it)))
+            .group_set(it, "name", format!("s{it}"))
+            .group_set(it, "drain_timeout", 600)
+    })
+}
+
+fn explain(cluster: &TestCluster, key: u32) -> String {
+    cluster
+        .node(1)
+        .subcommand(&["explain", &network::client(key).to_string()])
+        .text
+}
+
+fn await_warning(cluster: &TestCluster, node: usize, part: &str) {
+    eventually(part, || {
+        api::get(cluster.node(node).host(), node, "/api/v1/health")
+            .is_some_and(|it| it.1.to_string().contains(part))
+    });
+}
+
+#[track_caller]
+fn assert_has(text: &str, parts: &[&str]) {
+    assert!(parts.iter().all(|it| text.contains(it)), "{text}");
+}
+
+#[test]
+#[ignore = "takes long, needs root"]
+fn clients_of_a_removed_server_move_unless_they_are_connected_elsewhere() {
+    let mut cluster = TestCluster::started_with(listing(&[0, 1]), 2);
+    let [here, there] = cluster.clients_of(0, 2).try_into().unwrap();
+    let streams = [cluster.open(here, 1).1, cluster.open(there, 2).1];
+    let output = cluster.node_mut(1).reload(&listing(&[1])).text;
+    assert_has(&output, &["10.77.0.2", "also has group 0", "drain_timeout"]);
+    await_warning(&cluster, 1, "is missing from this node's file");
+    assert_has(
+        &explain(&cluster, here),
+        &["leaves that group", "would get group 1"],
+    );
+    assert_eq!(cluster.group_of(here, 1), 1);
+    assert!(cluster.node(1).is_healthy());
+
+    assert_eq!(client::drain(&cluster.connect(there, 1)).0, 0);
+    let (_, reasons) = api::health(cluster.node(1).host(), 1).unwrap();
+    assert_has(
+        &reasons.concat(),
+        &["files differ: group 0", "10.77.0.2", "this node"],
+    );
+    assert_eq!(
+        api::get(cluster.node(1).host(), 1, "/api/v1/ready")
+            .unwrap()
+            .0,
+        200
+    );
+    assert_has(
+        &explain(&cluster, there),
+        &["because it has a connection at another node"],
+    );
+    assert_has(
+        &explain(&cluster, here),
+        &["while the nodes' files differed"],
+    );
+
+    await_warning(&cluster, 2, "is missing from the file of");
+    let output = cluster.node_mut(2).reload(&listing(&[1])).text;
+    assert!(!output.contains("differs"), "{output}");
+    cluster.wait_healthy(&[1, 2]);
+    for stream in streams {
+        client::exchange(&stream, b"no cut").unwrap();
+    }
+}
+
+#[test]
+#[ignore = "takes long, needs root"]
+fn a_node_uses_its_own_servers_if_the_shared_one_is_reserved_for_others() {
+    let file = |servers| listing(servers).group_set(3, "clients", vec!["192.0.2.0/24"]);
+    let mut cluster = TestCluster::started_with(file(&[0, 1, 3]), 2);
+    let output = cluster.node_mut(2).reload(&file(&[2, 3])).text;
+    assert_has(&output, &["lacks group 2, and also has group 0"]);
+    await_warning(&cluster, 1, "only nodes that have it give it new clients");
+    let groups = [0, 1, 2, 3].map(|key| cluster.group_of(key, 1));
+    assert!(groups.contains(&0) && groups.contains(&1), "{groups:?}");
+    cluster.reload(&file(&[0, 1, 3]), &[2]);
+    assert_eq!([0, 1, 2, 3].map(|key| cluster.group_of(key, 2)), groups);
+}
