@@ -80,7 +80,7 @@ impl Cluster {
         if !timed.is_empty() {
             lines.push(format!(
                 "a group that is missing in one file counts as Draining, so the drain_timeout of group {} runs \
-                 on all nodes that have it",
+                 on all nodes that have it, unless it is their only choice for new clients",
                 listed(timed.iter(), MAX_NAMED)
             ));
         }

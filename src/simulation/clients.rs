@@ -449,9 +449,15 @@ impl World {
     fn next_step(&mut self, number: usize, token: u64) {
         let now = self.clock(number);
         let host = &mut self.hosts[number];
-        let Some(connection) = host.connections.remove(&token) else {
+        let Some(mut connection) = host.connections.remove(&token) else {
             return;
         };
+        // A server that has lost its power since the first datagram sends no late reply.
+        if let Connection::Connecting { attempt, fails, .. } = &mut connection {
+            let outage = self.outages[usize::from(attempt.server.0)];
+            *fails |=
+                attempt.sending.is_some() && outage.is_silent && outage.affects(number, self.now);
+        }
         let was_queued = host.queued.remove(&token);
         match connection {
             Connection::Waiting { .. } => self.refused(number, token),

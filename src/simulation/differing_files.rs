@@ -319,3 +319,35 @@ fn unanswered_senders_fill_only_half_of_the_table_with_unshared_groups() {
     assert_eq!(world.hosts[0].replica.entries(), 10);
     assert_eq!(world.visit(0, 99), Some(Server(0)));
 }
+
+#[test]
+fn simultaneous_connections_do_not_tie_a_placed_client_to_a_server_that_refuses() {
+    let mut world = started(
+        0,
+        2,
+        Odds {
+            delay_ms: 40,
+            ..LASTING
+        },
+    );
+    reload(&mut world, 0, &[2]);
+    reload(&mut world, 1, &[0, 1]);
+    world.set_outage(
+        Server(0),
+        Outage {
+            until: FOREVER,
+            hidden_from: Some(1),
+            ..Outage::default()
+        },
+    );
+    for client in 0..20 {
+        // The node's replica lags, so that it places the client again.
+        world.hosts[1].slow_until = world.now + 200;
+        for _ in 0..8 {
+            world.arrive(1, client);
+            world.run(15);
+        }
+        world.run(1_000);
+        assert_eq!(world.visit(1, client), Some(Server(1)), "{client}");
+    }
+}

@@ -155,3 +155,26 @@ fn of_many_moves_only_those_of_connected_clients_lose() {
     }
     assert_eq!(world.open_connections(LONE).count(), 80);
 }
+
+#[test]
+fn a_failover_without_clients_loses_unless_the_other_node_was_off() {
+    for (nodes, was_off) in [(2, false), (3, false), (2, true)] {
+        let odds = Odds {
+            expiration: 600,
+            is_for_everybody: true,
+            ..CALM
+        };
+        let mut world = divided(0, nodes, odds, 1, |_| false);
+        if was_off {
+            world.switch_off(OTHER, 2_000);
+        }
+        world.cut(LONE, 0);
+        lose_primary(&mut world, 0);
+        world.run(20_000);
+        assert_eq!(
+            world.visit(OTHER, 0) != Some(PRIMARY),
+            was_off,
+            "{nodes} nodes"
+        );
+    }
+}

@@ -92,3 +92,22 @@ fn a_node_uses_its_own_servers_if_the_shared_one_is_reserved_for_others() {
     cluster.reload(&file(&[0, 1, 3]), &[2]);
     assert_eq!([0, 1, 2, 3].map(|key| cluster.group_of(key, 2)), groups);
 }
+
+#[test]
+#[ignore = "takes long, needs root"]
+fn a_node_uses_its_own_server_if_the_shared_one_has_other_ports() {
+    let with_port = |config: ClusterConfig, group, port| {
+        config.with(|it| {
+            it.group_ports(
+                group,
+                &[(port, format!("{}:{port}", network::server(group)))],
+            )
+        })
+    };
+    let file = |own| with_port(with_port(listing(&[own, 3]), own, 5280), 3, 5281);
+    let mut cluster = TestCluster::new(2, 4, file(0).with(|it| it.ports(&[5280, 5281])));
+    cluster.start(&[1, 2]);
+    cluster.reload(&file(1), &[2]);
+    await_warning(&cluster, 1, "is missing from the file of");
+    assert_eq!(cluster.open(0, 1).0, 0);
+}

@@ -164,7 +164,7 @@ fn a_lone_nodes_move_loses_against_a_connection_at_another_node() {
         .wait("it is alone", |it| it.contains("this node serves alone"));
     let moved = cluster
         .node(1)
-        .subcommand(&["sticks", "move", "--close", "everybody", "1"]);
+        .subcommand(&["sticks", "move", "--close", "*", "1"]);
     let (group, lone) = cluster.open(0, 1);
     assert_eq!(group, 1, "{}", moved.text);
     cluster.heal();

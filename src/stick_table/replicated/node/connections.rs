@@ -61,6 +61,7 @@ impl Connections {
         local.is_movable = false;
         let was_provisional = std::mem::take(&mut local.is_provisional);
         if was_provisional {
+            shard.update_placed(entry.slot);
             self.reports.report(&mut shard, entry.slot);
         } else {
             shard.mark_due(entry.slot);
@@ -120,6 +121,7 @@ impl Connections {
             return None;
         }
         shard.use_entry(slot, seen.into());
+        shard.update_placed(slot);
         let entry = shard.entry_mut(slot)?;
         entry.is_movable = false;
         entry.known_at = entry.known_at.max(applied);
@@ -307,6 +309,7 @@ impl Connections {
         local.is_first_use_due |= is_first_use;
         shard.mark_due(entry.slot);
         if is_first_use {
+            shard.update_placed(entry.slot);
             shard.first_uses.push(entry.slot);
         }
         Ok(())

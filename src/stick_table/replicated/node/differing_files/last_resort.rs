@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use crate::config::{ClientPattern, ServiceId};
+use crate::config::ServiceId;
 use crate::groups::{Group, Groups};
 use crate::stick_table::replicated::agreed::Agreed;
 
@@ -10,9 +10,8 @@ use crate::stick_table::replicated::agreed::Agreed;
 pub(crate) struct LastResort<'a> {
     agreed: &'a Agreed,
     groups: &'a Groups,
-    /// For each service examined so far, the `clients` settings of its shared groups that take new
-    /// clients.
-    served: HashMap<ServiceId, Vec<&'a [ClientPattern]>>,
+    /// For each service examined so far, its shared groups that take new clients.
+    served: HashMap<ServiceId, Vec<&'a Group>>,
 }
 
 impl<'a> LastResort<'a> {
@@ -25,7 +24,8 @@ impl<'a> LastResort<'a> {
     }
 
     /// Returns whether `group` is out only because other nodes lack it, and no shared group would
-    /// take its new clients. A shared group that is reserved for other clients does not count.
+    /// take its new clients. A shared group does not count if it is reserved for other clients, or has
+    /// only other ports.
     pub fn includes(&mut self, group: &Group) -> bool {
         let (agreed, id) = (self.agreed, group.stick_id);
         if agreed.takes_new(id) || !agreed.is_missing(id) || agreed.is_kept_out(id) {
@@ -40,11 +40,18 @@ impl<'a> LastResort<'a> {
                 .groups
                 .of_service(group.service)
                 .filter(|it| agreed.takes_new(it.stick_id));
-            shared.map(|it| &it.settings.clients[..]).collect()
+            shared.collect()
         });
-        let stands_in = |clients: &&[ClientPattern]| {
-            *clients == group.settings.clients
-                || (clients.is_empty() && !group.settings.service.strict_clients)
+        let stands_in = |shared: &&Group| {
+            let clients = &shared.settings.clients;
+            let has_port_of = |a: &Group, b: &Group| {
+                b.targets
+                    .firsts()
+                    .any(|(port, _)| a.targets.like(port).is_some())
+            };
+            (*clients == group.settings.clients
+                || (clients.is_empty() && !group.settings.service.strict_clients))
+                && (has_port_of(shared, group) || has_port_of(group, shared))
         };
         !served.iter().any(stands_in) && !mutated!(UsesOnlySharedGroups)
     }

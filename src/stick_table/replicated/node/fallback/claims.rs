@@ -180,10 +180,10 @@ impl Claims {
             self.fallback.table.remove_stick(used.key.as_ref(), now);
             return;
         }
-        let Some(must_yield) = self
-            .conflicts
-            .locked()
-            .must_yield(&self.cx, &self.proposer, &used)
+        let Some(must_yield) =
+            self.conflicts
+                .locked()
+                .must_yield(&self.fallback, &self.proposer, &used)
         else {
             return;
         };

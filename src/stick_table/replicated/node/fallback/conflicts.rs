@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use tcpffee_raft::ids::NodeId;
 
+use super::Fallback;
 use crate::stick_table::Key;
 use crate::stick_table::question::Question;
 use crate::stick_table::replicated::capability::Capability;
@@ -41,8 +42,15 @@ struct Asked {
 
 impl Conflicts {
     /// Returns whether the claim for `used` must lose, because another live node has a connection of
-    /// the client to a group that works. Returns `None` while the answers are awaited.
-    pub fn must_yield(&mut self, cx: &Context, proposer: &Proposer, used: &Use) -> Option<bool> {
+    /// the client to a group that works. A failover that no client has used also loses, against any
+    /// node that has kept running. Returns `None` while the answers are awaited.
+    pub fn must_yield(
+        &mut self,
+        fallback: &Fallback,
+        proposer: &Proposer,
+        used: &Use,
+    ) -> Option<bool> {
+        let cx = &*fallback.cx;
         let (replica, key) = (&cx.replica, used.key.as_ref());
         let agreed = replica.load_agreed();
         let is_conflict = replica.stick(key).is_some_and(|it| {
@@ -71,7 +79,10 @@ impl Conflicts {
                 .keys()
                 .filter(is_other)
                 .any(|node| match own_question {
-                    Some(_) => answers[node] > 0,
+                    Some(_) => {
+                        answers[node] > 0
+                            || (fallback.is_unused_failover(used) && !roles.starting.contains(node))
+                    }
                     None => holders & replica.bit_of(*node) != 0 && !roles.claiming.contains(node),
                 }),
         )

@@ -24,7 +24,9 @@ impl Fallback {
     pub fn own_sticks(&self, from: Cursor, limit: usize) -> (Vec<ImportedStick>, Option<Cursor>) {
         let (now, expirations) = (self.cx.runtime.running_time(), self.table.expirations());
         let (mut uses, next) = self.table.uses(from, limit, now);
-        uses.retain(|it| !it.has_expired && !it.is_provisional && self.is_own(it));
+        uses.retain(|it| {
+            !it.has_expired && !it.is_provisional && self.is_own(it) && !self.is_unused_failover(it)
+        });
         let stick = |key, group, left_ms| ImportedStick {
             key,
             group,

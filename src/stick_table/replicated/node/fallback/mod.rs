@@ -109,6 +109,8 @@ pub(crate) struct Fallback {
     changes: Mutex<HashMap<Key, LogTime>>,
     /// The removals that the log or another node may still lack, each with its former group and its time.
     removals: Mutex<HashMap<Key, (StickId, Millis)>>,
+    /// For each stick of `key = "everybody"` that checks have moved on this lone node, the new group and the time.
+    failovers: Mutex<HashMap<Key, (StickId, Millis)>>,
     state: Mutex<State>,
 }
 
@@ -234,6 +236,7 @@ impl Fallback {
             released: Mutex::default(),
             changes: Mutex::default(),
             removals: Mutex::default(),
+            failovers: Mutex::default(),
             state: Mutex::default(),
         }
     }
@@ -408,6 +411,7 @@ impl Fallback {
         *self.unapplied.locked() = HashMap::new();
         *self.released.locked() = HashMap::new();
         *self.changes.locked() = HashMap::new();
+        self.failovers.locked().clear();
         self.forget_replaced();
         let mut state = self.state.locked();
         (state.absence, state.crashed_at) = (None, None);

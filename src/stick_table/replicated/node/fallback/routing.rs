@@ -13,11 +13,13 @@ use crate::stick_table::listing::Sharded;
 use crate::stick_table::replicated::node::records::{FALLBACK, Hold, LocalEntry, Shard};
 use crate::stick_table::replicated::node::stats::count;
 use crate::stick_table::route::{Assignment, Route, StickTable};
+use crate::stick_table::standalone::Use;
 use crate::stick_table::{
     Client, EntryRef, ImportedStick, KeyRef, NotImported, Refusal, RouteRequest, Silence, Stale,
     Standing, Table, UsedEntry, Visits,
 };
 use crate::util::clock::Millis;
+use crate::util::locks::Lock;
 
 impl Fallback {
     /// Routes a new connection by the fallback table. If the replica has a valid stick for the
@@ -199,8 +201,18 @@ impl Fallback {
         is_disabled: bool,
     ) {
         self.change_own_entry(key, |_, now| {
-            self.table.fail_over(key, groups, is_disabled, now)
+            self.table.fail_over(key, groups, is_disabled, now);
+            self.failovers
+                .locked()
+                .insert(key.to_key(), (groups.1, now));
         });
+    }
+
+    /// Returns whether only this node's own health checks have given the stick its group, and no client
+    /// has used the stick since. A broken link of this node may be the whole cause.
+    pub(super) fn is_unused_failover(&self, used: &Use) -> bool {
+        let failover = self.failovers.locked().get(&used.key).copied();
+        failover.is_some_and(|(to, at)| to == used.group && used.active_at <= at)
     }
 
     /// Calls [`Table::place`] on the fallback table, for a node without a leader. Returns `false`

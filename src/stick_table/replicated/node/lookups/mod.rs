@@ -10,7 +10,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use tcpffee_raft::ids::{Index, LogTime};
+use tcpffee_raft::ids::Index;
 
 use crate::config::GroupId;
 use crate::groups::{Connecting, Groups, StickId};
@@ -253,8 +253,15 @@ impl Lookups {
     /// Defers the lookup instead if this node has no lease, serves without a leader, or still has
     /// to add the client to the log after such a time.
     fn answer_waiters(&self, index: Index, asked: &Key, kind: LookupKind, given: &AssignedEntry) {
+        let is_placed = given.version == index && !given.provisional;
         let is_own =
             self.cx.uses_fallback() || self.fallback.unclaimed(kind.client(asked)).is_some();
+        if is_placed && !is_own {
+            self.records
+                .lock_shard(asked.as_ref())
+                .1
+                .note_placed(asked, index);
+        }
         if is_own && given.created {
             self.correct_late_stick(asked, given);
         }
@@ -305,13 +312,10 @@ impl Lookups {
             return self.put_back(asked, kind, lookup);
         }
         shard.use_entry(slot, given.into());
+        shard.update_placed(slot);
         let is_only_waiter = lookup.waiters.len() == 1;
-        let is_placed = given.version == index && !given.provisional;
         let created = (given.created || is_placed) && is_only_waiter;
         if let Some(entry) = shard.entry_mut(slot) {
-            if is_placed && entry.activity == LogTime(0) {
-                (entry.is_placed, entry.is_provisional) = (true, true);
-            }
             entry.is_movable = created && entry.connecting == 0 && entry.open == 0;
             entry.known_at = entry.known_at.max(index);
         }

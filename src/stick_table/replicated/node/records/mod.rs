@@ -1,7 +1,8 @@
 //! This node's local state for the keys of its connections. The *record* of a key has the stick
 //! that the key uses, the number of connections, and what has been reported to the log.
 
-mod entry; // the local state of the stick that one key's connections use
+mod entry;
+mod placed; // the sticks that this node has placed, and no connection has used yet // the local state of the stick that one key's connections use
 
 use std::collections::HashSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -205,6 +206,7 @@ pub(super) struct Shard {
     /// The keys whose sticks in the replica are superseded: while there was no leader, the fallback
     /// table took over these keys.
     pub replaced: HashSet<Key>,
+    placed: placed::Placed,
     next_serial: u64,
     /// The log index at which this node last reported, moved or removed a stick of this shard.
     changed_at: Index,
@@ -227,6 +229,7 @@ impl Shard {
             bell: Arc::default(),
             deferred: Vec::new(),
             replaced: HashSet::new(),
+            placed: placed::Placed::new(),
             next_serial: SHARDS as u64 + u64::from(number),
             changed_at: Index(0),
             outdated_before: Index(0),
