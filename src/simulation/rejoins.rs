@@ -42,6 +42,8 @@ fn divided(
         ..odds
     };
     let mut world = World::new(seed, nodes, 0, odds);
+    // An election during the cut would make the nodes report their connections early.
+    world.leader_at(OTHER);
     world.run(2_000);
     for client in 0..clients {
         let until = if is_connected(client) { FOREVER } else { 0 };
@@ -81,12 +83,24 @@ pub fn after_rejoin(seed: u64, writers: Writers) -> World {
         assert_ne!(world.open(LONE, 0), PRIMARY);
     }
     world.cut(LONE, 0);
-    let blind_until = world.now + rng.pick(&[0, 5_000, 5_000]);
+    world.step();
+    if world.leader == Some(OTHER) && rng.percent(80) && world.hosts.len() == 2 {
+        world.resign(OTHER);
+    }
+    let blind_until = world.now + rng.pick(&[0, 5_000, 14_000]);
     lose_primary(&mut world, blind_until);
     let mut is_late_due = !is_connected;
+    let primary = world.hosts[OTHER]
+        .with_group(PRIMARY, |it| it.stick_id)
+        .unwrap();
     let end = world.now + 20_000;
     while world.now < end {
         world.step();
+        if !world.hosts[OTHER].replica.peek_agreed().is_usable(primary) {
+            world
+                .history
+                .fail(world.now, "the log disables the primary".to_owned());
+        }
         if is_late_due
             && world
                 .undelivered()
