@@ -1,6 +1,7 @@
 //! Lists the differences between this node's configuration and the settings that the cluster has
 //! agreed on.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,11 +19,29 @@ use crate::stick_table::replicated::{AgreedGroup, Roles};
 /// counted.
 const MAX_DIFFERENCES: usize = 100;
 
+/// The groups of `discover` whose address no node finds in DNS any more. Each node keeps such a group
+/// for as long as its own clients need it, so the nodes may differ although their files do not.
+#[derive(Debug, Default)]
+pub(super) struct DepartedGroups(BTreeSet<StickId>);
+
+impl DepartedGroups {
+    pub fn update(&mut self, agreed: &Agreed, roles: &Roles) {
+        // Remember a group until it has left all members' settings, which can follow the roles late.
+        self.0.retain(|&it| agreed.is_configured(it));
+        let discovered = || roles.discovered.values().flat_map(|it| it.iter());
+        self.0.extend(discovered().map(|it| it.group));
+        for listed in discovered().filter(|it| it.is_listed) {
+            self.0.remove(&listed.group);
+        }
+    }
+}
+
 /// Returns one line of text for each difference between this node's configuration and the `agreed`
 /// settings. `number` converts a group's internal id to the number or name that operators see.
 /// `is_up` returns whether the cluster lets this node give new clients to a group.
 pub(super) fn differences(
     agreed: &Agreed,
+    departed: &DepartedGroups,
     names: &NodeNames,
     number: impl Fn(StickId) -> String,
     is_up: impl Fn(StickId) -> bool,
@@ -34,7 +53,7 @@ pub(super) fn differences(
     let mut lines = different_settings(agreed, own);
     for (&id, group) in &agreed.groups {
         match own.group(id) {
-            None if group.status.is_usable() => lines.push(format!(
+            None if group.status.is_usable() && !departed.0.contains(&id) => lines.push(format!(
                 "group {} is missing from this node's file but present on other nodes",
                 number(id)
             )),
@@ -46,7 +65,7 @@ pub(super) fn differences(
         }
     }
     for (&node, other) in agreed.members.iter().filter(|(_, other)| other.present) {
-        let groups = own.groups.iter();
+        let groups = own.groups.iter().filter(|it| !departed.0.contains(&it.id));
         let missing = groups.filter(|group| other.config.group(group.id).is_none());
         lines.extend(missing.map(|group| {
             format!(
@@ -171,9 +190,10 @@ mod tests {
     use tcpffee_raft::ids::{Index, NodeId};
 
     use super::*;
-    use crate::config::StickTableFull;
+    use crate::config::{ServiceId, StickTableFull};
     use crate::groups::Status;
     use crate::stick_table::replicated::agreed::AgreedMember;
+    use crate::stick_table::replicated::ops::Discovered;
 
     fn group(id: u32, weight: u32) -> MemberGroup {
         MemberGroup {
@@ -223,28 +243,56 @@ mod tests {
         }
     }
 
+    fn lines_of(agreed: &Agreed, departed: &DepartedGroups) -> Vec<String> {
+        differences(
+            agreed,
+            departed,
+            &NodeNames::example(),
+            |id| id.to_string(),
+            |_| false,
+        )
+    }
+
+    #[test]
+    fn an_address_that_has_left_dns_is_no_difference() {
+        let [having, lacking] = [vec![group(1, 1)], Vec::new()].map(|it| member(9, it));
+        for agreed in [
+            agreed(having.clone(), lacking.clone()),
+            agreed(lacking, having),
+        ] {
+            let mut departed = DepartedGroups::default();
+            // `None` means that the last node has reported the address as forgotten.
+            for (is_listed, count) in [
+                (Some(true), 1),
+                (Some(false), 0),
+                (None, 0),
+                (Some(true), 1),
+            ] {
+                let found = is_listed.into_iter().map(|is_listed| Discovered {
+                    service: ServiceId::UNNAMED,
+                    ip: [192, 0, 2, 1].into(),
+                    group: StickId(1),
+                    is_listed,
+                });
+                let mut roles = Roles::default();
+                roles
+                    .discovered
+                    .insert(NodeId(2), Vec::from_iter(found).into());
+                departed.update(&agreed, &roles);
+                assert_eq!(lines_of(&agreed, &departed).len(), count, "{is_listed:?}");
+            }
+        }
+    }
+
     #[test]
     fn every_difference_has_a_line() {
         let same = member(60_000, vec![group(1, 1)]);
         let agreed_on = agreed(same.clone(), same);
-        assert!(
-            differences(
-                &agreed_on,
-                &NodeNames::example(),
-                |id| id.to_string(),
-                |_| false
-            )
-            .is_empty()
-        );
+        assert!(lines_of(&agreed_on, &DepartedGroups::default()).is_empty());
         let own = member(2_500, vec![group(1, 1), group(3, 1), group(4, 1)]);
         let other = member(60_000, vec![group(1, 2), group(2, 1), group(3, 1)]);
         assert_eq!(
-            differences(
-                &agreed(own, other),
-                &NodeNames::example(),
-                |id| id.to_string(),
-                |_| false
-            ),
+            lines_of(&agreed(own, other), &DepartedGroups::default()),
             [
                 "expiration is 2.5 s in this node's file; the cluster has agreed on 60 s",
                 "groups.1.weight is 1 in this node's file; the cluster has agreed on 2",
@@ -260,12 +308,7 @@ mod tests {
     fn very_many_differences_are_cut_off_and_counted() {
         let own = member(60_000, Vec::new());
         let other = member(60_000, (0..500).map(|id| group(id, 1)).collect());
-        let lines = differences(
-            &agreed(own, other),
-            &NodeNames::example(),
-            |id| id.to_string(),
-            |_| false,
-        );
+        let lines = lines_of(&agreed(own, other), &DepartedGroups::default());
         assert_eq!(lines.len(), MAX_DIFFERENCES + 1);
         assert_eq!(lines[MAX_DIFFERENCES], "400 more differences");
     }

@@ -14,7 +14,7 @@ use tcpffee_raft::ids::{Index, LogTime, NodeId};
 
 use super::{FailingGroups, Leadership, Synchronizer};
 use crate::cluster::differences::{
-    differences, different_expirations, different_keys, group_handle,
+    DepartedGroups, differences, different_expirations, different_keys, group_handle,
 };
 use crate::cluster::events::MemberChanges;
 use crate::cluster::form_command::lost_majority;
@@ -132,6 +132,7 @@ impl SyncThread {
         *self.handle.thread() = Some(std::thread::current());
         let (clock, mut members) = (Clock::start(), MemberChanges::default());
         let (mut compared, mut addresses_at) = (None, None::<Millis>);
+        let mut departed = DepartedGroups::default();
         let mut majority = MajorityWatch::default();
         while !self.is_stopping.load(Ordering::Acquire) {
             self.watched.alive();
@@ -142,7 +143,7 @@ impl SyncThread {
             batch(|| self.step(clock.now()));
             self.lead(&status, clock.now());
             self.notes.send_due(&status, &self.view.in_force());
-            self.record_differences(log, &mut compared);
+            self.record_differences(log, &mut compared, &mut departed);
             for line in members.since_last(&status.voters, &status.learners, &self.names) {
                 let text = format!("stick table: {line}");
                 self.event_log.note(EventKind::Cluster, false, text);
@@ -220,7 +221,12 @@ impl SyncThread {
 
     /// Logs new differences between this node's configuration and the cluster's. `compared` holds
     /// the state of the Raft log at the previous call, so that an unchanged state is skipped.
-    fn record_differences(&self, log: LogView, compared: &mut Option<LogView>) {
+    fn record_differences(
+        &self,
+        log: LogView,
+        compared: &mut Option<LogView>,
+        departed: &mut DepartedGroups,
+    ) {
         let node = self.sync.node();
         let is_known = compared.as_ref().is_some_and(|it| {
             Arc::ptr_eq(&it.agreed, &log.agreed) && Arc::ptr_eq(&it.roles, &log.roles)
@@ -230,6 +236,7 @@ impl SyncThread {
         }
         let (LogView { agreed, roles, .. }, generation) =
             (compared.insert(log), self.view.in_force());
+        departed.update(agreed, roles);
         let number = |id| group_handle(&generation.groups, roles, id);
         let is_up = |id| {
             generation
@@ -243,7 +250,7 @@ impl SyncThread {
             [
                 keys,
                 expirations,
-                differences(agreed, &self.names, number, is_up),
+                differences(agreed, departed, &self.names, number, is_up),
             ]
             .concat(),
         );
