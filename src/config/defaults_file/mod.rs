@@ -48,24 +48,35 @@ impl DefaultsFile {
     /// Reads the file at `path`. A missing file sets no variables. An unreadable file sets none
     /// either, and adds a warning to `problems`.
     pub fn read(path: &Path) -> DefaultsFile {
+        DefaultsFile::try_read(path).unwrap_or_else(|error| DefaultsFile {
+            problems: vec![Problem {
+                severity: Severity::Warning,
+                place: Place::File(path.to_path_buf()),
+                key: None,
+                fault: Fault::Other(format!(
+                    "cannot be read, so its variables are ignored: {error}"
+                )),
+            }],
+            ..DefaultsFile::parse(path, "")
+        })
+    }
+
+    fn try_read(path: &Path) -> io::Result<DefaultsFile> {
+        let text = match read_text(path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => String::new(),
+            result => result?,
+        };
+        Ok(DefaultsFile::parse(path, &text))
+    }
+
+    fn parse(path: &Path, text: &str) -> DefaultsFile {
         let mut file = DefaultsFile {
             path: path.to_path_buf(),
             assignments: Vec::new(),
             by_systemd: Vec::new(),
             problems: Vec::new(),
         };
-        match read_text(path) {
-            Ok(text) => syntax::statements(&text).iter().for_each(|it| file.add(it)),
-            Err(error) if error.kind() == ErrorKind::NotFound => {}
-            Err(error) => file.problems.push(Problem {
-                severity: Severity::Warning,
-                place: Place::File(file.path.clone()),
-                key: None,
-                fault: Fault::Other(format!(
-                    "cannot be read, so its variables are ignored: {error}"
-                )),
-            }),
-        }
+        syntax::statements(text).iter().for_each(|it| file.add(it));
         file
     }
 

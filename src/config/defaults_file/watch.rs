@@ -1,12 +1,11 @@
 //! Notices edits of `/etc/default/tcpffee` that the running process gets only by a restart.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 use std::{env, fs};
 
-use super::{read_text, syntax};
+use super::DefaultsFile;
 use crate::config::StateDir;
 use crate::config::pid_link::UNIT_PID_PATH;
 use crate::config::variables::VARIABLES;
@@ -78,17 +77,10 @@ impl DefaultsWatch {
 
     /// Returns the variables that systemd would take from the file, or `None` if it is unreadable.
     fn variables(&self) -> Option<Variables> {
-        let text = match read_text(&self.path) {
-            Err(error) if error.kind() == ErrorKind::NotFound => String::new(),
-            result => result.ok()?,
-        };
-        let valid = syntax::statements(&text)
-            .into_iter()
-            .filter(|it| syntax::is_name(it.name));
-        Some(
-            valid
-                .filter_map(|it| Some((it.name.to_owned(), it.value?.by_systemd)))
-                .collect(),
-        )
+        let assignments = DefaultsFile::try_read(&self.path)
+            .ok()?
+            .by_systemd
+            .into_iter();
+        Some(assignments.map(|it| (it.name, it.value)).collect())
     }
 }
