@@ -276,9 +276,11 @@ impl Group {
         })
     }
 
-    /// Returns whether any target has recently failed clients, by a failed connect, silence or hang-ups.
+    /// Returns whether any target has recently failed clients, by a failed connect, silence or a burst
+    /// of hang-ups.
     pub(crate) fn fails_clients(&self, now: Millis) -> bool {
-        self.hanging_up(now).next().is_some()
+        self.hanging_up(now)
+            .any(|(_, it)| it.state.misses.has_burst())
             || self
                 .failed_targets()
                 .any(|(.., it)| is_recent(Some(it.at), now))

@@ -20,8 +20,14 @@ use crate::util::locks::Lock;
 
 /// The number of client addresses whose misses in a row count against a target.
 const SEVERAL: usize = 3;
-/// The time within which `SEVERAL` addresses must meet hang-ups.
-const HANG_UPS_WITHIN: Duration = Duration::from_secs(10);
+/// The time within which `SEVERAL` addresses must meet hang-ups for the server to be shown as Failing.
+/// Robots cause slower hang-ups at healthy servers, while nobody else comes.
+const BURST_WITHIN: Duration = Duration::from_secs(10);
+/// The minimum number of new clients that avoid a TCP target between two tries. In a quiet service, a
+/// pause alone would be over whenever a client comes.
+const SPARED_BETWEEN_TRIES: usize = 3;
+/// The time within which a client that avoids a target counts only once.
+const ONE_VISIT: Duration = Duration::from_secs(1);
 /// The maximum number of missed clients that a target remembers. The oldest one is dropped first.
 const MAX_CLIENTS: usize = 16;
 
@@ -49,6 +55,10 @@ struct Series {
     hang_ups: Vec<Miss>,
     /// Since when the misses count against the target, or `None` if they do not.
     counts_since: Option<Millis>,
+    /// Whether the hang-ups that count include `SEVERAL` addresses within `BURST_WITHIN`.
+    has_burst: bool,
+    /// Key hash and time of the clients that have avoided the TCP target since `tried_by_other_at`.
+    spared: Vec<(u64, Millis)>,
     /// When any client last tried or missed the target.
     tried_at: Millis,
     /// When a client that was not in `misses` last tried or missed the target.
@@ -73,7 +83,23 @@ impl Series {
         self.tried_at = now;
         if self.missed_at(key).is_none() {
             self.tried_by_other_at = now;
+            self.spared.clear();
         }
+    }
+
+    /// Returns whether the client avoids the target because too few clients have done so since the last
+    /// try, and records the client if so.
+    fn spare(&mut self, key: u64, now: Millis) -> bool {
+        if self
+            .spared
+            .iter()
+            .any(|&(it, at)| it == key && now < at + ONE_VISIT)
+        {
+            return true;
+        }
+        let is_spared = self.spared.len() < SPARED_BETWEEN_TRIES;
+        self.spared.extend(is_spared.then_some((key, now)));
+        is_spared
     }
 }
 
@@ -89,12 +115,21 @@ impl Misses {
 
     /// Records a hang-up. Returns whether the misses count against the target.
     pub(super) fn add_hang_up(&self, miss: Miss) -> bool {
-        self.add(miss, |Series { hang_ups, .. }| {
-            hang_ups.retain(|it| it.client != miss.client && miss.at <= it.at + HANG_UPS_WITHIN);
-            hang_ups.truncate(SEVERAL - 1);
-            hang_ups.insert(0, miss);
-            hang_ups.len() == SEVERAL
-        })
+        self.add(
+            miss,
+            |Series {
+                 hang_ups,
+                 has_burst,
+                 ..
+             }| {
+                hang_ups.retain(|it| it.client != miss.client);
+                hang_ups.truncate(SEVERAL - 1);
+                hang_ups.insert(0, miss);
+                let oldest = hang_ups.get(SEVERAL - 1);
+                *has_burst |= oldest.is_some_and(|it| miss.at <= it.at + BURST_WITHIN);
+                oldest.is_some()
+            },
+        )
     }
 
     fn add(&self, miss: Miss, begins_to_count: impl FnOnce(&mut Series) -> bool) -> bool {
@@ -119,6 +154,7 @@ impl Misses {
         self.with_series(|series| {
             series.hang_ups.clear();
             series.counts_since = None;
+            series.has_burst = false;
         });
     }
 
@@ -175,6 +211,11 @@ impl Misses {
         self.with_series(|it| it.counts_since.and(Some(it.misses.last()?.at)))?
     }
 
+    /// Returns whether several addresses have met hang-ups in a short time, with no answer since.
+    pub(super) fn has_burst(&self) -> bool {
+        self.with_series(|it| it.has_burst) == Some(true)
+    }
+
     /// Returns the time of the latest miss of the client with this key hash.
     pub(super) fn missed_at(&self, key: impl FnOnce() -> u64) -> Option<Millis> {
         self.with_series(|it| it.missed_at(key()))?
@@ -182,14 +223,19 @@ impl Misses {
 
     /// Returns whether the client with this key hash may try the target again, or `None` if no misses
     /// count. Each try may cost a client its connection, so the pause grows while the misses go on.
+    /// After hang-ups, the first `SPARED_BETWEEN_TRIES` new clients that ask may not try either.
     ///
     /// Tries of missed clients do not delay other clients. Otherwise a client that is never answered
     /// could take every try, and keep a working server out for ever.
     pub(super) fn is_due(&self, key: impl FnOnce() -> u64, now: Millis) -> Option<bool> {
         self.with_series(|series| {
             let (since, latest) = (series.counts_since?, series.misses.last()?.at);
-            let tried_at = match series.missed_at(key()) {
+            let key = key();
+            let tried_at = match series.missed_at(key) {
                 Some(_) => series.tried_at,
+                None if !series.hang_ups.is_empty() && series.spare(key, now) => {
+                    return Some(false);
+                }
                 None => series.tried_by_other_at,
             };
             let pause = (tried_at.since(since) / 4).clamp(PAUSE_AFTER_SILENCE, FAILURE_LASTS);

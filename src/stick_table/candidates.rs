@@ -18,7 +18,7 @@ use arc_swap::Guard;
 
 use super::key::{ClientIp, KeyRef};
 use super::key_hash;
-use crate::config::{BackupRank, Closeness};
+use crate::config::{BackupRank, ClientKey, ClientPattern, Closeness};
 use crate::groups::{Doubt, FirstCheck, Group, Groups, Lineup, Pool, Status, StickId};
 use crate::net::address::Port;
 use crate::util::clock::Millis;
@@ -120,6 +120,47 @@ pub(crate) fn first_choice<'g>(groups: &'g Groups, port: Port, key: KeyRef<'_>) 
     let mut up = up_for(groups, port, key);
     keep_first_choice(&mut up);
     up
+}
+
+/// Returns whether some new clients get `group` on this node even while it gives wrong answers, because
+/// no other group of their [`first_choice`] passes its checks. With `key = "everybody"`, that is the
+/// active group.
+pub(crate) fn is_only_choice(groups: &Groups, group: &Group) -> bool {
+    /// The number of entries of `clients` that are examined, which bounds the time for long lists.
+    const MAX_PATTERNS: usize = 16;
+    let (settings, of_service) = (&group.settings, || groups.of_service(group.service));
+    let is_for_everybody = !settings.is_reserved()
+        && settings
+            .service
+            .key
+            .as_ref()
+            .is_some_and(ClientKey::is_everybody);
+    let has_stick = |it: &Group| {
+        !it.settings.is_reserved() && it.status().is_usable() && it.counters.sticks() > 0
+    };
+    if is_for_everybody && of_service().any(has_stick) {
+        return has_stick(group);
+    }
+    let is_alone = |port, pattern: Option<&ClientPattern>| {
+        let mut choice = Vec::from_iter(of_service().filter(|it| {
+            let clients = &it.settings.clients;
+            let fits = pattern.map_or(clients.is_empty(), |it| clients.contains(it));
+            fits && it.status() == Status::Up && it.serves(port)
+        }));
+        keep_first_choice(&mut choice);
+        if is_for_everybody {
+            choice.sort_by_key(|it| it.settings.place_in_file());
+            choice.truncate(1);
+        }
+        choice.iter().any(|it| it.id == group.id)
+            && !choice
+                .iter()
+                .any(|it| it.id != group.id && it.passes_here())
+    };
+    group.targets.firsts().any(|(port, _)| {
+        let mut patterns = settings.clients.iter().take(MAX_PATTERNS);
+        is_alone(port, None) || patterns.any(|it| is_alone(port, Some(it)))
+    })
 }
 
 /// Returns a number that is equal for clients of one service that have the same [`first_choice`], or

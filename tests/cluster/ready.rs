@@ -258,33 +258,55 @@ fn a_node_that_finds_no_leader_after_an_upgrade_does_not_stay_ready() {
     assert!(cluster.node_mut(1).process_mut().follow_upgrade().success());
 }
 
-#[test]
-#[ignore = "takes long, needs root"]
-fn a_node_that_gets_wrong_answers_stays_ready_while_another_server_passes() {
-    /// The servers with a lower number than this have reached their limit for the address of node 1.
-    static FULL: AtomicUsize = AtomicUsize::new(0);
-    let serve = |conn: Conn| {
-        let is_full = conn.name.parse::<usize>().unwrap() < FULL.load(Ordering::SeqCst);
-        if is_full && conn.peer.ip() == network::address(1) {
-            let _ = (&*conn.stream).write_all(b"too many connections\n");
-        } else {
-            greet(conn);
-        }
-    };
+/// Greets, except that the servers with a lower number than `refusing` give node 1 a wrong answer.
+fn greet_unless(refusing: &AtomicUsize, conn: Conn) {
+    let refuses = conn.name.parse::<usize>().unwrap() < refusing.load(Ordering::SeqCst);
+    if refuses && conn.peer.ip() == network::address(1) {
+        let _ = (&*conn.stream).write_all(b"not from your address\n");
+    } else {
+        greet(conn);
+    }
+}
+
+/// Starts two servers, and a pair whose check expects their greeting.
+fn checking_pair(serve: fn(Conn), fall_action: &str) -> (Site, impl Sized + use<>) {
     let mut site = Site::new(&[1, 2]);
-    let _servers = [0, 1].map(|it| site.server(it, &[PORT], serve));
+    let servers = [0, 1].map(|it| site.server(it, &[PORT], serve));
     site.start(&format!(
         "ports = 5290\ngroups.0.portmap = '$0'\ngroups.1.portmap = '$1'\n\
-         [[healthchecks]]\n{CHECK}\nsteps = [{{ expect_regex = '^[01]' }}]"
+         [[healthchecks]]\n{CHECK}\nfall_action = '{fall_action}'\nsteps = [{{ expect_regex = '^[01]' }}]"
     ));
     wait_ready(&site.cluster, &[1, 2]);
     wait_votes(&site.cluster, &[1, 2]);
+    (site, servers)
+}
+
+#[test]
+#[ignore = "takes long, needs root"]
+fn only_a_server_that_takes_new_clients_excuses_a_wrong_answer_that_disables() {
+    static DENYING: AtomicUsize = AtomicUsize::new(0);
+    let (site, _servers) = checking_pair(|it| greet_unless(&DENYING, it), "Disabled");
+    DENYING.store(1, Ordering::SeqCst);
+    assert_stay_ready(&site.cluster, &[1, 2], A_WHILE);
+    site.command("drain 1");
+    wait_ready(&site.cluster, &[2]);
+    site.command("enable 1");
+    wait_ready(&site.cluster, &[1, 2]);
+}
+
+#[test]
+#[ignore = "takes long, needs root"]
+fn a_node_that_gets_wrong_answers_stays_ready_while_another_server_passes() {
+    static FULL: AtomicUsize = AtomicUsize::new(0);
+    let (site, _servers) = checking_pair(|it| greet_unless(&FULL, it), "Draining");
     FULL.store(1, Ordering::SeqCst);
     eventually("new clients avoid the full server", || {
         site.command("explain 192.0.2.1")
             .contains("group 0 fails a health check on this node")
     });
     assert_eq!(site.ask_all(0..3), "111");
+    assert_stay_ready(&site.cluster, &[1, 2], A_WHILE);
+    site.command("drain 1");
     assert_stay_ready(&site.cluster, &[1, 2], A_WHILE);
     site.command("disable 1");
     wait_ready(&site.cluster, &[2]);

@@ -10,6 +10,7 @@ use crate::support::{client, eventually};
 
 in_both_layouts! {
     hang_ups_of_three_clients_count_and_release_their_sticks,
+    slow_hang_ups_steer_and_warn_but_are_no_failure,
     cancels_of_two_clients_do_not_count,
     an_answer_on_another_port_outweighs_hang_ups,
     hang_ups_start_no_backup_and_override_no_reservation,
@@ -59,6 +60,32 @@ fn hang_ups_of_three_clients_count_and_release_their_sticks(mut site: Site) {
         site.command("explain 192.0.2.1")
             .contains("group 0 has closed connections without a byte")
     );
+}
+
+fn slow_hang_ups_steer_and_warn_but_are_no_failure(mut site: Site) {
+    let _servers = [
+        site.server(0, &[PORT], drop),
+        site.server(1, &[PORT], greet),
+    ];
+    site.start(&format!("ports = 5290\n{TWO}"));
+    site.import(20..30, 1, 200);
+    site.wait_sticks(10);
+    assert_eq!(site.ask_all(0..2), "--");
+    std::thread::sleep(Duration::from_millis(10_500));
+    assert_eq!(site.ask_all(2..6), "-111");
+    let status = site.command("status");
+    assert!(
+        status.contains(HANGS_UP) && !status.contains("Failing"),
+        "{status}"
+    );
+    let plan = site.command("sticks rebalance --idle 0");
+    assert!(
+        plan.contains("its server has failed the last clients"),
+        "{plan}"
+    );
+    site.command("drain 1");
+    let plan = site.command("sticks rebalance --idle 0");
+    assert!(!plan.contains("has failed"), "{plan}");
 }
 
 fn cancels_of_two_clients_do_not_count(mut site: Site) {

@@ -3,6 +3,7 @@
 
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use rustix::io::Errno;
 
@@ -10,7 +11,9 @@ use crate::config::{GroupId, valid};
 use crate::groups::{Group, GroupRegistry, Miss, SharedStatus, Status, StickId};
 use crate::net::address::Port;
 use crate::proxy::generation::Generation;
-use crate::stick_table::{ClientIp, KeyRef, candidates_for, is_outranked, key_hash};
+use crate::stick_table::{
+    ClientIp, KeyRef, candidates_for, is_only_choice, is_outranked, key_hash,
+};
 use crate::util::clock::Millis;
 
 pub(super) const PORT: Port = Port::Tcp(21);
@@ -225,20 +228,68 @@ fn a_server_that_keeps_hanging_up_is_tried_less_and_less_often() {
 }
 
 #[test]
-fn hang_ups_count_for_three_addresses_within_ten_seconds_without_an_answer() {
+fn hang_ups_of_three_addresses_count_but_only_a_burst_makes_the_server_failing() {
     let file = File::new("", &["", ""]);
     let group = file.group(0);
     let counts = |(host, second)| group.note_hang_up(PORT, miss(&format!("10.8.0.{host}"), second));
-    let slow = [(1, 100), (1, 100), (2, 101), (2, 102), (3, 111), (4, 113)];
-    assert_eq!(slow.map(counts), [false; 6]);
-    group.note_answer();
-    assert_eq!(
-        [(5, 114), (6, 115), (7, 124)].map(counts),
-        [false, false, true]
-    );
-    assert_eq!(file.candidates(&[], 125), [1]);
-    group.note_answer();
-    assert_eq!(file.candidates(&[], 125), [0, 1]);
+    for (start, last, is_failing) in [(100, 110, true), (200, 211, false), (300, 9_000, false)] {
+        let hang_ups = [
+            (1, start),
+            (1, start),
+            (2, start),
+            (2, start + 1),
+            (3, last),
+        ];
+        assert_eq!(hang_ups.map(counts), [false, false, false, false, true]);
+        assert_eq!(file.candidates(&[], last), [1]);
+        assert_eq!(group.hanging_up(at(last)).count(), 1);
+        assert_eq!(group.fails_clients(at(last)), is_failing);
+        counts((4, last + 30));
+        assert_eq!(group.fails_clients(at(last + 30)), is_failing);
+        group.note_answer();
+        assert_eq!(file.candidates(&[], last + 30), [0, 1]);
+    }
+}
+
+#[test]
+fn most_clients_of_a_quiet_service_avoid_a_server_that_hangs_up() {
+    for seconds_apart in [6, 30, 3_600] {
+        let file = File::new("", &["", ""]);
+        let fails = |&host: &u64| {
+            let (address, second) = (format!("10.8.0.{host}"), host * seconds_apart);
+            let gets = || file.for_key(client(&address, None), PORT, &[], second);
+            assert_eq!(gets(), gets(), "one visit counts once");
+            let is_sent_there = gets().contains(&0);
+            if is_sent_there {
+                file.group(0).note_hang_up(PORT, miss(&address, second));
+            }
+            is_sent_there
+        };
+        assert_eq!(Vec::from_iter((1..=16).filter(fails)), [1, 2, 3, 7, 11, 15]);
+    }
+}
+
+#[test]
+fn a_group_is_the_only_choice_if_no_other_would_take_its_new_clients() {
+    let (lab, everybody) = ("clients = ['10.8.0.0/16']", "key = 'everybody'");
+    let both = "clients = ['10.7.0.0/16', '10.8.0.0/16']";
+    for (service, groups, expected) in [
+        ("", ["", ""], [false, false]),
+        ("", ["", "drain = true"], [true, false]),
+        ("", ["", "backup = true"], [true, false]),
+        ("", ["drain = true", "backup = true"], [false, true]),
+        ("", ["", lab], [true, true]),
+        ("", [both, lab], [true, false]),
+        (everybody, ["", ""], [true, false]),
+    ] {
+        let file = File::new(service, &groups);
+        let found = || [0, 1].map(|it| is_only_choice(&file.0.groups, file.group(it)));
+        assert_eq!(found(), expected, "{service} {groups:?}");
+        if service == everybody {
+            file.group(1).counters.sticks.store(1, Ordering::Relaxed);
+            assert_eq!(found(), [false, true]);
+        }
+    }
 }
 
 #[test]

@@ -26,6 +26,8 @@ const PROBING_TIME: Duration = Duration::from_secs(10);
 #[derive(Default)]
 pub(super) struct Receivers {
     unreachable: HashSet<StickId>,
+    /// The groups that hang up, however slowly, while another group of their service does not.
+    hanging_up: HashSet<StickId>,
 }
 
 impl Receivers {
@@ -63,7 +65,17 @@ impl Receivers {
         for group in groups().filter(|it| !working.contains(&it.service)) {
             unreachable.remove(&group.stick_id);
         }
-        Receivers { unreachable }
+        let (hanging_up, others): (Vec<_>, Vec<_>) = groups()
+            .filter(|it| it.status() == Status::Up)
+            .partition(|it| it.hanging_up(now).next().is_some());
+        let answering = BTreeSet::from_iter(others.iter().map(|it| it.service));
+        let hanging_up = hanging_up
+            .iter()
+            .filter(|it| answering.contains(&it.service));
+        Receivers {
+            unreachable,
+            hanging_up: hanging_up.map(|it| it.stick_id).collect(),
+        }
     }
 
     /// Returns why the group may get no clients, or `None` if it may.
@@ -75,7 +87,9 @@ impl Receivers {
             "its server accepts no connection"
         } else if !group.passes_here() {
             "it has not passed its latest health check"
-        } else if group.fails_clients(now) || (!group.settings.has_deciding_check() && fails_udp())
+        } else if group.fails_clients(now)
+            || self.hanging_up.contains(&group.stick_id)
+            || (!group.settings.has_deciding_check() && fails_udp())
         {
             "its server has failed the last clients"
         } else {

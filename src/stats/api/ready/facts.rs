@@ -16,6 +16,7 @@ use crate::groups::{Group, Groups, Status, Target};
 use crate::proxy::generation::Generation;
 use crate::proxy::service::Service;
 use crate::stats::Sources;
+use crate::stick_table::is_only_choice;
 use crate::stick_table::replicated::node::NodeStats;
 
 /// How long a target's host name may stay unresolved on this node, while another node reaches the
@@ -117,11 +118,7 @@ fn of_cluster(
     let groups = generation.groups.iter().map(|group| {
         let has_addresses = group.targets.firsts().all(|(_, it)| it.has_endpoint());
         let unresolved = (!has_addresses).then_some(LOOKUP_LAG);
-        // A wrong answer may come from a server's limit for one address, which would follow the traffic
-        // to the next node. So the answer counts only if this node has no other server to offer.
-        let mut others = generation.groups.of_service(group.service);
-        let accepts_any_answer = group.health.status_by_wrong_answers() != Status::Up
-            && others.any(|it| it.id != group.id && it.passes_here() && it.status().is_usable());
+        let accepts_any_answer = excuses_wrong_answers(&generation.groups, group);
         GroupFacts {
             id: group.stick_id,
             status: group.status(),
@@ -152,6 +149,21 @@ fn of_cluster(
         groups: groups.collect(),
         are_offers_current: cluster.checks_lease().until(boot_time()).is_some(),
         offers: health.offers(raft.node),
+    }
+}
+
+/// Returns whether `group` gives this node's checks wrong answers, and still counts as reached.
+///
+/// A wrong answer may come from a server's limit for one address, which would follow the traffic to the
+/// next node. So another group that passes excuses it. If the check disables its group, the answer means
+/// that clients fail, so the other group must also take the new clients.
+fn excuses_wrong_answers(groups: &Groups, group: &Group) -> bool {
+    let passes = |it: &Group| it.id != group.id && it.passes_here() && it.status().is_usable();
+    let another_passes = || groups.of_service(group.service).any(passes);
+    match group.health.status_by_wrong_answers() {
+        Status::Up => false,
+        Status::Draining => another_passes(),
+        Status::Disabled => another_passes() && !is_only_choice(groups, group),
     }
 }
 
