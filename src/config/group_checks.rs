@@ -3,13 +3,16 @@
 use std::collections::{BTreeMap, HashMap};
 
 use super::addresses::{TargetAddr, canonical, plain_name};
-use super::choices::{FallAction, HttpMethod, Protocol, ProxyHeader};
+use super::checked_targets::checked_targets;
+use super::choices::{CheckHeader, FallAction, HttpMethod, Protocol, ProxyHeader};
 use super::client_key::{ClientKey, ClientPattern};
 use super::group_settings::{GroupSettings, Origin};
 use super::healthchecks::{HealthCheck, KindOfCheck, TlsCheck};
 use super::settings::ProcessSettings;
 use super::steps::Step;
 use super::table::{Entry, Table};
+
+const MYSQL_PORT: u16 = 3306;
 
 /// Warns if an earlier group of the service has the same name. `paths` maps the names seen so far
 /// to their groups' paths, and this group is added to it.
@@ -185,6 +188,7 @@ fn healthchecks(entry: &Entry<'_>, checks: &[Table<'_>], group: &GroupSettings) 
         }
         check_protocol(table, group, check);
         check_kind(table, check);
+        warn_of_check_header(entry, table, group, check);
         unused_tls_keys(table, &check.tls);
     }
     for protocol in Protocol::ALL {
@@ -264,6 +268,49 @@ fn check_kind(table: &Table<'_>, check: &HealthCheck) {
             "tls_key_file",
             "a key needs its certificate; set tls_cert_file",
         );
+    }
+}
+
+/// Warns if a health check's PROXY protocol header, or the lack of one, is likely to cause an outage.
+/// `list` is the `healthchecks` entry, and `table` is the check's own table.
+fn warn_of_check_header(
+    list: &Entry<'_>,
+    table: &Table<'_>,
+    group: &GroupSettings,
+    check: &HealthCheck,
+) {
+    if group.send_proxy.or(check.header(None)).is_none() {
+        return;
+    }
+    let expects = check.tls.is_on || check.steps.iter().any(|it| matches!(it, Step::Expect(_)));
+    let (is_plain, expects_answer) = match check.kind() {
+        KindOfCheck::Tcp => (check.steps.is_empty() && !expects, expects),
+        KindOfCheck::Udp => (false, expects),
+        KindOfCheck::Http(_) => (false, true),
+        KindOfCheck::Command(_) => return,
+    };
+    let targets = checked_targets(group, check);
+    let mut with_header = targets.iter().filter(|it| it.send_proxy.is_some());
+    if is_plain && with_header.any(|it| it.target.port() == Some(MYSQL_PORT)) {
+        table.get("send_proxy").as_ref().unwrap_or(list).warn(format!(
+            "a check sends only a PROXY protocol header to port {MYSQL_PORT}; MariaDB counts that as an \
+             aborted connection, and in the end blocks all clients; set send_proxy = \"off\" in the check"
+        ));
+    }
+    let header_of_clients = |target: &TargetAddr| {
+        let mut ranges = group.targets_of(check.protocol).ranges().iter();
+        ranges.find_map(|it| group.header_at(it.port_of(target)?))
+    };
+    let mut without_header = targets.iter().filter(|it| it.send_proxy.is_none());
+    if expects_answer
+        && check.send_proxy == CheckHeader::AsConnections
+        && let Some(entry) = table.get("port")
+        && let Some(header) = without_header.find_map(|it| header_of_clients(&it.target))
+    {
+        entry.warn(format!(
+            "clients of this port get a PROXY protocol header, but a check with port sends none, so the server \
+             may not answer; set send_proxy = \"{header}\" in the check, or \"off\" to keep this"
+        ));
     }
 }
 

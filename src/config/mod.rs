@@ -16,6 +16,7 @@
 pub(crate) mod addresses; // ports, hosts, targets, networks
 mod certificates; // the PEM files of TLS health checks
 mod check_command; // the program that a health check runs
+mod checked_targets; // the addresses that a health check connects to
 mod checks; // validates process settings that depend on each other
 mod choices; // settings with a fixed choice of words
 mod client_key; // what identifies the clients of a service
@@ -59,6 +60,7 @@ pub use addresses::{HostPattern, IpNetwork, TargetAddr, UnixPath, canonical, net
 pub(crate) use certificates::tls_algorithms;
 pub use certificates::{Authorities, ClientCertificate};
 pub use check_command::CheckCommand;
+pub(crate) use checked_targets::{PlannedTarget, checked_ports, checked_targets};
 pub use choices::{
     Balance, CheckHeader, FallAction, HttpMethod, IdleScope, NoQuorum, OnDisabled, Protocol,
     ProxyHeader, StickTableFull, UdpHeader,

@@ -57,7 +57,6 @@ pub(crate) use checks::{Checks, ClusterIds, SaveMode, SharedChecks};
 pub use checks::{HandedChecks, OnChange};
 pub use history::{CheckResult, Durations};
 pub use plan::Plan;
-pub(crate) use plan::checked_ports;
 pub(crate) use probe::reap_orphans;
 pub use save::SaveError;
 pub use streak::CheckState;

@@ -8,12 +8,11 @@ use super::names::{host_names, keep_only, look_up_names};
 use super::orders::{describe_after_reload, present_orders};
 use crate::config::{
     self, Change, Changes, Checked, FallAction, FileStamp, GroupSettings, HealthCheck,
-    ProcessSettings, Protocol, show_ports,
+    ProcessSettings, Protocol, checked_ports, show_ports,
 };
 use crate::control::Reply;
 use crate::control::order::Draft;
 use crate::groups::saved_groups::Renumbering;
-use crate::health::checked_ports;
 use crate::proxy::generation::Generation;
 use crate::util::counted;
 use crate::util::event_log::EventKind;

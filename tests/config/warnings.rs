@@ -221,3 +221,59 @@ fn a_manual_rise_gives_a_warning_if_nodes_serve_alone() {
         assert_warnings(&file(&top, ""), "can hold a healthy server", count);
     }
 }
+
+#[test]
+fn a_plain_check_with_a_header_for_mysql_gives_a_warning() {
+    let mysql = "ports = 3306\nservers = ['192.0.2.1', '192.0.2.2']";
+    for (service, header, check, count) in [
+        (mysql, "'v2'", "", 1),
+        (mysql, "'off'", "send_proxy = 'v1'", 1),
+        (mysql, "'v2'\nsend_proxy_ports = [3306]", "port = 3306", 1),
+        ("ports = 3307\nservers = '192.0.2.1:3306'", "'v1'", "", 1),
+        ("ports = 3306\nservers = '192.0.2.1:6033'", "'v1'", "", 0),
+        (mysql, "'off'", "", 0),
+        (mysql, "'v2'", "send_proxy = 'off'", 0),
+        (mysql, "'v2'", "port = 3306", 0),
+        (mysql, "'v2'", "steps = [{ send = 'a login' }]", 0),
+        (mysql, "'v2'", "command = ['/bin/true']", 0),
+    ] {
+        let lines = format!("{service}\nsend_proxy = {header}\nhealthchecks = [{{ {check} }}]");
+        assert_service_warnings(&lines, "MariaDB counts", count);
+    }
+}
+
+#[test]
+fn a_check_that_lacks_the_header_of_its_port_gives_a_warning() {
+    let greeted = "steps = [{ expect = '* OK' }]";
+    for (service, check, count) in [
+        ("", format!("port = 143, {greeted}"), 1),
+        ("", "port = 993, tls = true".to_owned(), 1),
+        ("", "port = 143, http_target = '/'".to_owned(), 1),
+        ("", greeted.to_owned(), 0),
+        ("", "port = 143".to_owned(), 0),
+        ("", format!("port = 8080, {greeted}"), 0),
+        ("", format!("port = 143, {greeted}, send_proxy = 'off'"), 0),
+        ("", format!("port = 143, {greeted}, send_proxy = 'v2'"), 0),
+        (
+            "",
+            format!("port = 143, {greeted}, command = ['/bin/true']"),
+            0,
+        ),
+        (
+            "send_proxy_ports = [143]",
+            format!("port = 143, {greeted}"),
+            0,
+        ),
+        (
+            "send_proxy_ports = [993]",
+            format!("port = 143, {greeted}"),
+            0,
+        ),
+    ] {
+        let lines = format!(
+            "ports = [143, 993]\nservers = ['192.0.2.1', '192.0.2.2']\nsend_proxy = 'v2'\n{service}\n\
+             healthchecks = [{{ {check} }}]"
+        );
+        assert_service_warnings(&lines, "set send_proxy = \"v2\" in the check", count);
+    }
+}

@@ -4,10 +4,10 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use crate::config::{HealthCheck, TargetAddr};
+use crate::config::{HealthCheck, PlannedTarget, TargetAddr};
 use crate::groups::{FirstCheck, StickId};
 use crate::health::check_id::{CheckId, ProbeId};
-use crate::health::plan::{Plan, PlannedCheck, PlannedTarget};
+use crate::health::plan::{Plan, PlannedCheck};
 use crate::health::probe::Probe;
 use crate::health::save::SavedState;
 use crate::health::streak::{CheckState, Streak};
