@@ -1,5 +1,7 @@
-//! The examples with servers that are full or slow, but work.
+//! The examples with servers that are full or slow, but work, and with failures that look the same.
 
+use std::io::{Read, Write};
+use std::net::{TcpListener, TcpStream};
 use std::sync::Mutex;
 use std::time::Duration;
 use std::{fs, thread};
@@ -31,9 +33,91 @@ fn outwait_the_checks(node: &Node<'_>) {
 
 #[test]
 #[ignore = "takes long, needs root and mosquitto"]
-fn a_full_broker_keeps_its_devices_and_gets_no_new_ones() {
-    harms_no_client("mosquitto.toml", servers::small_mosquitto, |node| {
-        node.sends_new_clients_past_a_full_server()
+fn a_full_broker_keeps_its_connected_devices_and_gets_no_new_ones() {
+    one_node::run("mosquitto.toml", servers::small_mosquitto, |node| {
+        let kept = Mutex::default();
+        connect_to_first_broker(node, &kept);
+        node.sends_new_clients_past_a_full_server();
+        assert!(kept.lock().unwrap().iter().all(is_open));
+    });
+}
+
+/// Connects devices until one has the first broker, and returns that device.
+fn connect_to_first_broker<'a>(node: &Node<'_>, kept: &'a Mutex<Vec<TcpStream>>) -> Client<'a> {
+    let mut devices = (0..4).map(|id| Client {
+        kept: Some(kept),
+        ..node.client(id)
+    });
+    devices.find(|it| clients::mqtt(it) == Some(0)).unwrap()
+}
+
+/// Replaces the first broker by a port that sends `answer` and closes. Its device must get the other broker.
+fn a_device_leaves_a_port_that_answers(answer: &'static [u8]) {
+    one_node::run("mosquitto.toml", servers::mosquitto, |node| {
+        let (kept, first) = (Mutex::default(), &node.servers[0]);
+        let device = connect_to_first_broker(node, &kept);
+        first.signal(Signal::KILL);
+        let bind = || TcpListener::bind("10.0.0.11:1883");
+        eventually("the port is free", || first.host.run(bind).is_ok());
+        let listener = first.host.run(bind).unwrap();
+        listener.set_nonblocking(true).unwrap();
+        let serve = || {
+            for mut stream in listener.incoming().map_while(Result::ok) {
+                let _ = stream
+                    .read(&mut [0; 512])
+                    .and_then(|_| stream.write_all(answer));
+            }
+        };
+        one_node::repeat_during(serve, || {
+            eventually_within(SLOWEST_VERDICT, "the device has the other broker", || {
+                clients::mqtt(&device) == Some(1)
+            });
+        });
+    });
+}
+
+#[test]
+#[ignore = "takes long, needs root and mosquitto"]
+fn devices_leave_a_broker_that_has_ended_behind_a_forwarder() {
+    a_device_leaves_a_port_that_answers(b"");
+}
+
+#[test]
+#[ignore = "takes long, needs root and mosquitto"]
+fn devices_leave_a_broker_that_is_unavailable() {
+    a_device_leaves_a_port_that_answers(b"\x20\x02\0\x03");
+}
+
+#[test]
+#[ignore = "takes long, needs root and redis-server"]
+fn a_replica_that_was_full_gets_the_writers_and_a_former_primary_stays_out() {
+    one_node::run("redis.toml, writer", servers::small_redis, |node| {
+        assert!(
+            !node.row.file.read().contains("manual"),
+            "that would hold the replica"
+        );
+        let proxy = node.machine.proxy.as_ref().unwrap();
+        let command = |line: &[&str]| assert_eq!(proxy.subcommand(line).code, 0);
+        assert_eq!(node.visit(), Some(0));
+        let kept = Mutex::default();
+        let fill = || node.fill(1, clients::redis_read, &kept);
+        one_node::repeat_during(fill, || thread::sleep(Duration::from_secs(4)));
+        drop(kept);
+        thread::sleep(Duration::from_secs(8)); // the replica's first check is failing again by then
+
+        node.servers[0].signal(Signal::STOP);
+        command(&["disable", "--keep", "writer/10.0.0.11"]);
+        redis_command(&node.direct_client(1), "REPLICAOF NO ONE");
+        eventually("the new primary gets the writers", || {
+            node.visit() == Some(1)
+        });
+
+        node.servers[0].signal(Signal::CONT);
+        command(&["reload"]);
+        eventually("both pass as primaries", || node.has_passed_checks());
+        assert_eq!(node.visit(), Some(1));
+        command(&["disable", "writer/10.0.0.12"]);
+        assert_eq!(node.visit(), None);
     });
 }
 

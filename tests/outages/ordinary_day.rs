@@ -149,7 +149,6 @@ fn redis_readers() {
 fn mosquitto() {
     harms_no_client("mosquitto.toml", servers::small_mosquitto, |node| {
         play(node, &[]);
-        node.sends_new_clients_past_a_full_server();
     });
 }
 

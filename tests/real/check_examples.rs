@@ -4,6 +4,7 @@
 #![allow(clippy::unwrap_used, reason = "in a test it is an assertion")]
 
 use std::fs;
+use std::io::Read;
 use std::net::SocketAddr;
 use std::process::Command;
 
@@ -14,7 +15,7 @@ use crate::real::postgres::Postgres;
 use crate::real::redis::{self, Redis};
 use crate::real::vsftpd::Ftp;
 use crate::support::real::{self, Server, User};
-use crate::support::{AddressBlock, Proxy, Settings, client, eventually, guide};
+use crate::support::{AddressBlock, Proxy, Settings, cannot_run, client, eventually, guide};
 
 const PORT: u16 = 5280;
 const PASSES: u64 = 5;
@@ -84,6 +85,14 @@ impl Place {
         command
     }
 
+    /// Runs a statement as root of MySQL or MariaDB.
+    fn sql(&self, statement: &str) {
+        let line = "mariadb --no-defaults --socket=$DIR/socket --execute";
+        let mut client = self.command("mariadb-client-core", User::Same, line);
+        client.arg(statement);
+        real::run(client);
+    }
+
     fn start(&self, package: &str, user: User<'_>, line: &str) -> Server {
         Server::start(
             self.command(package, user, line),
@@ -127,25 +136,79 @@ fn mariadb() {
          --skip-name-resolve --log-warnings=2"
     );
     let server = place.start("mariadb-server-core", User::Same, &line);
-    let sql = |statement: &str| {
-        let line = "mariadb --no-defaults --socket=$DIR/socket --execute";
-        let mut client = place.command("mariadb-client-core", User::Same, line);
-        client.arg(statement);
-        real::run(client);
-    };
     eventually("it is ready", || {
         server.output().contains("ready for connections")
     });
     let user = format!("tcpffee@'{}'", place.block.proxy());
-    sql(&format!("CREATE USER {user}"));
+    place.sql(&format!("CREATE USER {user}"));
     let proxy = passes_unnoticed(&place.block, "MySQL and MariaDB", &server, PORT);
     // A client that leaves without a login, which counts towards a block, would have been noticed.
     drop(client::connect(place.block.proxy().into(), place.address));
     eventually("it is logged", || {
         server.output().contains("Aborted connection")
     });
-    sql(&format!("ALTER USER {user} ACCOUNT LOCK"));
+    place.sql(&format!("ALTER USER {user} ACCOUNT LOCK"));
     real::wait_check_error(&proxy, "account is locked");
+}
+
+#[test]
+#[ignore = "needs Oracle's MySQL in TESTS_MYSQL, and MariaDB's client"]
+fn mysql() {
+    let folders =
+        std::env::var("TESTS_MYSQL").unwrap_or_else(|_| cannot_run("TESTS_MYSQL is not set"));
+    folders.split(':').for_each(passes_on_mysql);
+}
+
+/// Runs the example against the `mysqld` in `folder`, also while that server is full.
+fn passes_on_mysql(folder: &str) {
+    let place = Place::new();
+    let mysqld = format!(
+        "{folder}/mysqld --no-defaults --datadir=$DIR/data --user=root --skip-log-bin --innodb-flush-method=nosync"
+    );
+    real::run(place.command(
+        "mysql-server",
+        User::Same,
+        &format!("{mysqld} --initialize-insecure"),
+    ));
+    let line = format!(
+        "{mysqld} --mysqlx=0 --socket=$DIR/socket --bind-address=$IP --port=$PORT --skip-name-resolve \
+         --max-connections=10 --connect-timeout=600 --log-error-verbosity=3"
+    );
+    let server = place.start("mysql-server", User::Same, &line);
+    eventually("it is ready", || {
+        server.output().contains("ready for connections")
+    });
+    let user = format!("tcpffee@'{}'", place.block.proxy());
+    place.sql(&format!("CREATE USER {user}"));
+    let proxy = passes_unnoticed(&place.block, "MySQL and MariaDB", &server, PORT);
+
+    // With 10 connections, MySQL refuses the login. With 11, it sends the error in place of its greeting.
+    let mut held = Vec::new();
+    for count in [10, 11] {
+        eventually("the server is full", || {
+            let mut stream = client::connect(place.block.proxy().into(), place.address).unwrap();
+            let mut start = [0; 5];
+            stream.read_exact(&mut start).unwrap();
+            held.extend((start[4] != 0xff).then_some(stream));
+            held.len() == count
+        });
+        let passed = real::wait_check(&proxy, |_| true)["passed"]
+            .as_u64()
+            .unwrap();
+        real::wait_check(&proxy, |target| {
+            target["passed"].as_u64() >= Some(passed + PASSES)
+        });
+    }
+    drop(held);
+    eventually("clients that leave without a login are logged", || {
+        server
+            .output()
+            .matches("error reading communication packets")
+            .count()
+            >= 11
+    });
+    place.sql(&format!("ALTER USER {user} ACCOUNT LOCK"));
+    real::wait_check_error(&proxy, "Access denied");
 }
 
 #[test]

@@ -8,7 +8,7 @@ use std::os::unix::fs::PermissionsExt;
 use crate::outages::servers::{self, LMUTIL, Place, command};
 use crate::support::host::Host;
 use crate::support::real::{self, User};
-use crate::support::{Proxy, cannot_run, client, eventually, http};
+use crate::support::{AddressBlock, Proxy, Settings, cannot_run, client, eventually, http};
 
 const EXAMPLE: &str = include_str!("../../packaging/examples/licences.toml");
 
@@ -135,4 +135,28 @@ fn the_seat_check_counts_free_seats_and_passes_exit_codes_on() {
     for code in [1, 126, 127] {
         assert_eq!(run(&format!("return {code}")).status.code(), Some(code));
     }
+}
+
+#[test]
+fn the_seat_check_leaves_no_hanging_program_behind() {
+    let (block, files) = (AddressBlock::claim(), real::directory());
+    let (folder, lmutil) = (files.path().display(), files.path().join("lmutil"));
+    let hanging = format!("#!/bin/sh\ntrap '' TERM\nsleep 100 &\necho $! >>{folder}/pids\nwait\n");
+    fs::write(&lmutil, hanging).unwrap();
+    fs::set_permissions(&lmutil, fs::Permissions::from_mode(0o755)).unwrap();
+    let (_, check) = EXAMPLE.rsplit_once("[[healthchecks]]").unwrap();
+    let check = check.replace("lmutil", lmutil.to_str().unwrap());
+    let settings = Settings::new(&block)
+        .ports(&[5280])
+        .group(0, block.backend(0));
+    let proxy = Proxy::start(&settings.check(0, &check));
+    real::wait_check(&proxy, |target| target["last_result"] == "passed");
+    let pids = || fs::read_to_string(files.path().join("pids")).unwrap_or_default();
+    eventually("the first program has started and ended", || {
+        let command_line = |pid| fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+        pids()
+            .lines()
+            .next()
+            .is_some_and(|it| command_line(it).is_empty())
+    });
 }
