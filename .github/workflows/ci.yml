@@ -1,12 +1,18 @@
 name: CI
 
-on: [push, pull_request]
+on:
+  push:
+  pull_request:
+  schedule:
+    - cron: "17 5 * * 1" # Mondays
+  workflow_dispatch:
 
 permissions:
   contents: read
 
 jobs:
   ci:
+    if: github.event_name != 'schedule'
     runs-on: ubuntu-latest
     timeout-minutes: 120
     # The tests need Debian's packages, and make namespaces and mounts.
@@ -26,3 +32,13 @@ jobs:
         with:
           name: release-files
           path: target/release-files/
+
+  # Fails if RustSec lists a vulnerability in a dependency. Pushes skip this job, so that a new advisory blocks no other change.
+  advisories:
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    runs-on: ubuntu-latest
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v4
+      - run: cargo install --locked cargo-audit
+      - run: cargo audit
