@@ -34,6 +34,8 @@ pub(crate) enum Doubt {
     NoLocalPort,
     /// The target accepts connections and closes them without a byte.
     HangsUp,
+    /// The target has hung up on this very client.
+    OwnHangUp,
     /// The group is Up in the cluster, but its server gives this node's health check wrong answers.
     WrongAnswers,
     /// A connect to the target has just failed, or its UDP clients get no answers.
@@ -304,7 +306,11 @@ impl Group {
         let own = own.and_then(|it| it.misses.missed_at(&key));
         let has_own = own.is_some_and(|at| now < at + OWN_HANG_UP_LASTS);
         if !port.is_udp() && (is_due == Some(false) || has_own) {
-            return Some(Doubt::HangsUp);
+            return Some(if has_own {
+                Doubt::OwnHangUp
+            } else {
+                Doubt::HangsUp
+            });
         }
         let lacked_port = state?.failure.lacked_port.get()?;
         (now < lacked_port + PAUSE_AFTER_REFUSAL).then_some(Doubt::NoLocalPort)

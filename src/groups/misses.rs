@@ -26,8 +26,6 @@ const BURST_WITHIN: Duration = Duration::from_secs(10);
 /// The minimum number of new clients that avoid a TCP target between two tries. In a quiet service, a
 /// pause alone would be over whenever a client comes.
 const SPARED_BETWEEN_TRIES: usize = 3;
-/// The time within which a client that avoids a target counts only once.
-const ONE_VISIT: Duration = Duration::from_secs(1);
 /// The maximum number of missed clients that a target remembers. The oldest one is dropped first.
 const MAX_CLIENTS: usize = 16;
 
@@ -57,12 +55,18 @@ struct Series {
     counts_since: Option<Millis>,
     /// Whether the hang-ups that count include `SEVERAL` addresses within `BURST_WITHIN`.
     has_burst: bool,
-    /// Key hash and time of the clients that have avoided the TCP target since `tried_by_other_at`.
-    spared: Vec<(u64, Millis)>,
-    /// When any client last tried or missed the target.
-    tried_at: Millis,
-    /// When a client that was not in `misses` last tried or missed the target.
-    tried_by_other_at: Millis,
+    /// The last try or miss of any client.
+    tried: Try,
+    /// The last try or miss of a client that was not in `misses`.
+    tried_by_other: Try,
+}
+
+/// A client's attempt to use a target that has misses.
+#[derive(Clone, Copy, Debug, Default)]
+struct Try {
+    at: Millis,
+    /// The number of new clients that have avoided the target since, because of its hang-ups.
+    spared: usize,
 }
 
 /// One hang-up or missing answer.
@@ -80,26 +84,10 @@ impl Series {
     }
 
     fn note_try(&mut self, key: u64, now: Millis) {
-        self.tried_at = now;
+        self.tried = Try { at: now, spared: 0 };
         if self.missed_at(key).is_none() {
-            self.tried_by_other_at = now;
-            self.spared.clear();
+            self.tried_by_other = self.tried;
         }
-    }
-
-    /// Returns whether the client avoids the target because too few clients have done so since the last
-    /// try, and records the client if so.
-    fn spare(&mut self, key: u64, now: Millis) -> bool {
-        if self
-            .spared
-            .iter()
-            .any(|&(it, at)| it == key && now < at + ONE_VISIT)
-        {
-            return true;
-        }
-        let is_spared = self.spared.len() < SPARED_BETWEEN_TRIES;
-        self.spared.extend(is_spared.then_some((key, now)));
-        is_spared
     }
 }
 
@@ -206,6 +194,14 @@ impl Misses {
         self.with_series(|series| series.note_try(key(), now));
     }
 
+    /// Records that a new client has avoided the target because of its hang-ups.
+    pub fn note_spared(&self) {
+        self.with_series(|series| {
+            series.tried.spared += 1;
+            series.tried_by_other.spared += 1;
+        });
+    }
+
     /// Returns the time of the latest miss, if the misses count against the target.
     pub(super) fn counted_at(&self) -> Option<Millis> {
         self.with_series(|it| it.counts_since.and(Some(it.misses.last()?.at)))?
@@ -223,23 +219,20 @@ impl Misses {
 
     /// Returns whether the client with this key hash may try the target again, or `None` if no misses
     /// count. Each try may cost a client its connection, so the pause grows while the misses go on.
-    /// After hang-ups, the first `SPARED_BETWEEN_TRIES` new clients that ask may not try either.
+    /// After hang-ups, the pause also lasts for `SPARED_BETWEEN_TRIES` new clients.
     ///
     /// Tries of missed clients do not delay other clients. Otherwise a client that is never answered
     /// could take every try, and keep a working server out for ever.
     pub(super) fn is_due(&self, key: impl FnOnce() -> u64, now: Millis) -> Option<bool> {
         self.with_series(|series| {
             let (since, latest) = (series.counts_since?, series.misses.last()?.at);
-            let key = key();
-            let tried_at = match series.missed_at(key) {
-                Some(_) => series.tried_at,
-                None if !series.hang_ups.is_empty() && series.spare(key, now) => {
-                    return Some(false);
-                }
-                None => series.tried_by_other_at,
+            let tried = match series.missed_at(key()) {
+                Some(_) => series.tried,
+                None => series.tried_by_other,
             };
-            let pause = (tried_at.since(since) / 4).clamp(PAUSE_AFTER_SILENCE, FAILURE_LASTS);
-            Some((tried_at + pause).min(latest + FAILURE_LASTS) <= now)
+            let pause = (tried.at.since(since) / 4).clamp(PAUSE_AFTER_SILENCE, FAILURE_LASTS);
+            let has_spared = series.hang_ups.is_empty() || tried.spared >= SPARED_BETWEEN_TRIES;
+            Some(has_spared && (tried.at + pause).min(latest + FAILURE_LASTS) <= now)
         })?
     }
 

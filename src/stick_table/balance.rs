@@ -5,12 +5,12 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use crate::config::{Balance, GroupId};
-use crate::groups::{Group, GroupCounters, Groups, Measure, StickId, Turns};
+use crate::groups::{Doubt, Group, GroupCounters, Groups, Measure, StickId, Turns};
 use crate::net::address::Port;
 use crate::util::clock::Millis;
 use crate::util::locks::Lock;
 
-use super::candidates::{candidates_for, doubt, lineup_for};
+use super::candidates::{candidates_for, doubt, lineup_for, up_for};
 use super::key::KeyRef;
 use super::{RouteRequest, rendezvous};
 
@@ -46,6 +46,8 @@ pub(super) struct Choice<'g, 'a> {
     pub key: KeyRef<'a>,
     pub tried: &'a [StickId],
     pub now: Millis,
+    /// Whether the choice only predicts a group, and so must change nothing.
+    pub is_forecast: bool,
 }
 
 impl<'g, 'a> Choice<'g, 'a> {
@@ -55,6 +57,7 @@ impl<'g, 'a> Choice<'g, 'a> {
             port,
             key,
             tried: &[],
+            is_forecast: false,
             now,
         }
     }
@@ -75,7 +78,20 @@ impl<'g, 'a> Choice<'g, 'a> {
         group.counters.slots.has_room()
             && !self.tried.contains(&group.stick_id)
             && group.serves(self.port)
-            && doubt(group, self.port, self.key, self.now).is_none()
+            && !self.avoids(group)
+    }
+
+    /// Returns whether the client prefers other groups to `group`. If hang-ups are the reason, the client
+    /// is counted towards the group's next try.
+    fn avoids(&self, group: &Group) -> bool {
+        let doubt = doubt(group, self.port, self.key, self.now);
+        if doubt == Some(Doubt::HangsUp)
+            && !self.is_forecast
+            && let Some(target) = group.targets.used(self.port)
+        {
+            target.state.misses.note_spared();
+        }
+        doubt.is_some()
     }
 }
 
@@ -204,8 +220,14 @@ impl Balancer {
     /// Chooses a group by `rule`. Tries the lineup (the cached list of groups that take new
     /// clients) first, and scans all groups of the service only if that finds no group.
     pub fn choose_by<'g>(&self, rule: Rule, choice: &Choice<'g, '_>) -> Option<&'g Group> {
-        self.choose_in_lineup(rule, choice)
-            .or_else(|| self.compare_all(rule, choice, &with_room(choice.candidates())))
+        self.choose_in_lineup(rule, choice).or_else(|| {
+            let candidates = with_room(choice.candidates());
+            // Count the client at groups outside the lineup too, or they would never be tried again.
+            for group in up_for(choice.groups, choice.port, choice.key) {
+                choice.avoids(group);
+            }
+            self.compare_all(rule, choice, &candidates)
+        })
     }
 
     pub fn choose_in_lineup<'g>(&self, rule: Rule, choice: &Choice<'g, '_>) -> Option<&'g Group> {
@@ -429,7 +451,14 @@ pub(crate) fn possible_groups<'g>(
     now: Millis,
 ) -> Vec<&'g Group> {
     if policy == Balance::Hash || key.ip.is_everybody() {
-        return Vec::from_iter(Balancer::default().choose_without_leader(groups, port, key, now));
+        let balancer = Balancer::default();
+        let choice = Choice {
+            is_forecast: true,
+            ..Choice::new(groups, port, key, now)
+        };
+        return Vec::from_iter(
+            balancer.choose_by(balancer.rule_for_key(Balance::Hash, groups, key), &choice),
+        );
     }
     let mut possible = with_room(candidates_for(groups, port, key, &[], now));
     possible.sort_by_cached_key(|it| it.label());

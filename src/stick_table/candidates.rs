@@ -124,11 +124,13 @@ pub(crate) fn first_choice<'g>(groups: &'g Groups, port: Port, key: KeyRef<'_>) 
 
 /// Returns whether some new clients get `group` on this node even while it gives wrong answers, because
 /// no other group of their [`first_choice`] passes its checks. With `key = "everybody"`, that is the
-/// active group.
-pub(crate) fn is_only_choice(groups: &Groups, group: &Group) -> bool {
-    /// The number of entries of `clients` that are examined, which bounds the time for long lists.
-    const MAX_PATTERNS: usize = 16;
+/// active group. A reserved group of a sticky service counts only once its clients come.
+pub(crate) fn is_only_choice(groups: &Groups, group: &Group, now: Millis) -> bool {
     let (settings, of_service) = (&group.settings, || groups.of_service(group.service));
+    let has_clients = group.counters.sticks() > 0 || group.hanging_up(now).next().is_some();
+    if settings.is_reserved() && settings.service.sticky && !has_clients {
+        return false;
+    }
     let is_for_everybody = !settings.is_reserved()
         && settings
             .service
@@ -141,10 +143,13 @@ pub(crate) fn is_only_choice(groups: &Groups, group: &Group) -> bool {
     if is_for_everybody && of_service().any(has_stick) {
         return has_stick(group);
     }
-    let is_alone = |port, pattern: Option<&ClientPattern>| {
+    let is_alone = |port, pattern: Option<(usize, &ClientPattern)>| {
         let mut choice = Vec::from_iter(of_service().filter(|it| {
             let clients = &it.settings.clients;
-            let fits = pattern.map_or(clients.is_empty(), |it| clients.contains(it));
+            // Look at the same position first, because long lists are usually equal.
+            let fits = pattern.map_or(clients.is_empty(), |(at, it)| {
+                clients.get(at) == Some(it) || clients.contains(it)
+            });
             fits && it.status() == Status::Up && it.serves(port)
         }));
         keep_first_choice(&mut choice);
@@ -158,7 +163,7 @@ pub(crate) fn is_only_choice(groups: &Groups, group: &Group) -> bool {
                 .any(|it| it.id != group.id && it.passes_here())
     };
     group.targets.firsts().any(|(port, _)| {
-        let mut patterns = settings.clients.iter().take(MAX_PATTERNS);
+        let mut patterns = settings.clients.iter().enumerate();
         is_alone(port, None) || patterns.any(|it| is_alone(port, Some(it)))
     })
 }

@@ -7,10 +7,11 @@ use std::sync::atomic::Ordering;
 
 use rustix::io::Errno;
 
-use crate::config::{GroupId, valid};
+use crate::config::{Balance, GroupId, valid};
 use crate::groups::{Group, GroupRegistry, Miss, SharedStatus, Status, StickId};
 use crate::net::address::Port;
 use crate::proxy::generation::Generation;
+use crate::stick_table::balance::Balancer;
 use crate::stick_table::{
     ClientIp, KeyRef, candidates_for, is_only_choice, is_outranked, key_hash,
 };
@@ -51,6 +52,13 @@ impl File {
         let tried = Vec::from_iter(tried.iter().copied().map(StickId));
         let found = candidates_for(&self.0.groups, port, key, &tried, at(second));
         found.iter().map(|it| it.id.0).collect()
+    }
+
+    /// Lets the balancer choose for a client, and returns whether the client gets group 0.
+    fn sends_to_first(&self, address: &str, second: u64) -> bool {
+        let (key, policy) = (client(address, None), Balance::LeastSticks);
+        let chosen = Balancer::default().choose(policy, &self.0.groups, PORT, key, &[], at(second));
+        chosen.unwrap().id == GroupId(0)
     }
 
     fn candidates(&self, tried: &[u32], second: u64) -> Vec<u32> {
@@ -214,7 +222,7 @@ fn a_server_that_keeps_hanging_up_is_tried_less_and_less_often() {
     let file = File::new("", &["", ""]);
     let mut tries = Vec::new();
     for second in 100..1_000 {
-        if file.candidates(&[], second).contains(&0) {
+        if file.sends_to_first("10.9.5.1", second) {
             file.group(0)
                 .note_hang_up(PORT, miss(&format!("10.8.0.{}", tries.len()), second));
             tries.push(second);
@@ -253,13 +261,26 @@ fn hang_ups_of_three_addresses_count_but_only_a_burst_makes_the_server_failing()
 
 #[test]
 fn most_clients_of_a_quiet_service_avoid_a_server_that_hangs_up() {
-    for seconds_apart in [6, 30, 3_600] {
-        let file = File::new("", &["", ""]);
-        let fails = |&host: &u64| {
-            let (address, second) = (format!("10.8.0.{host}"), host * seconds_apart);
-            let gets = || file.for_key(client(&address, None), PORT, &[], second);
-            assert_eq!(gets(), gets(), "one visit counts once");
-            let is_sent_there = gets().contains(&0);
+    let backup = "backup = true";
+    for (service, groups, hosts, seconds_apart) in [
+        ("", &["", ""][..], 99, 6),
+        ("", &["", ""], 99, 3_600),
+        ("", &[backup, backup, ""], 99, 30),
+        (
+            "sticky = false\nbalance = 'least-connections'",
+            &["", ""],
+            3,
+            30,
+        ),
+    ] {
+        let file = File::new(service, groups);
+        let fails = |&visit: &u64| {
+            let (address, second) = (format!("10.8.0.{}", visit % hosts), visit * seconds_apart);
+            if groups[0] == backup {
+                file.fail(2, PORT, Errno::CONNREFUSED, second);
+            }
+            file.candidates(&[], second); // as `explain` does, which counts as no client
+            let is_sent_there = file.sends_to_first(&address, second);
             if is_sent_there {
                 file.group(0).note_hang_up(PORT, miss(&address, second));
             }
@@ -267,6 +288,16 @@ fn most_clients_of_a_quiet_service_avoid_a_server_that_hangs_up() {
         };
         assert_eq!(Vec::from_iter((1..=16).filter(fails)), [1, 2, 3, 7, 11, 15]);
     }
+}
+
+#[test]
+fn a_clients_own_hang_up_outweighs_those_of_robots() {
+    let file = File::new("", &["", ""]);
+    for robot in ["10.8.0.1", "10.8.0.2", "10.8.0.3"] {
+        file.group(1).note_hang_up(PORT, miss(robot, 100));
+    }
+    file.group(0).note_hang_up(PORT, miss("10.9.5.1", 100));
+    assert_eq!(file.candidates(&[], 101), [1]);
 }
 
 #[test]
@@ -278,16 +309,17 @@ fn a_group_is_the_only_choice_if_no_other_would_take_its_new_clients() {
         ("", ["", "drain = true"], [true, false]),
         ("", ["", "backup = true"], [true, false]),
         ("", ["drain = true", "backup = true"], [false, true]),
-        ("", ["", lab], [true, true]),
-        ("", [both, lab], [true, false]),
+        ("", ["", lab], [true, false]),
+        ("sticky = false", ["", lab], [true, true]),
+        ("sticky = false", [both, lab], [true, false]),
         (everybody, ["", ""], [true, false]),
     ] {
         let file = File::new(service, &groups);
-        let found = || [0, 1].map(|it| is_only_choice(&file.0.groups, file.group(it)));
+        let found = || [0, 1].map(|it| is_only_choice(&file.0.groups, file.group(it), at(1)));
         assert_eq!(found(), expected, "{service} {groups:?}");
-        if service == everybody {
-            file.group(1).counters.sticks.store(1, Ordering::Relaxed);
-            assert_eq!(found(), [false, true]);
+        file.group(1).counters.sticks.store(1, Ordering::Relaxed);
+        if service == everybody || groups == ["", lab] {
+            assert_eq!(found(), [service != everybody, true], "with a stick");
         }
     }
 }

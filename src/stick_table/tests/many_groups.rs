@@ -82,6 +82,7 @@ fn compare(kinds: &[&str], rule: Rule, is_strict: bool, steps: &[(u32, u8, u8)])
         let network = ["10.9.5", "10.9.6", "10.8.0"][usize::from(who % 3)];
         let name = [None, Some("ab"), Some("axb"), Some("ax"), Some("x")][usize::from(who % 5)];
         let choice = Choice {
+            is_forecast: false,
             groups: &file.0.groups,
             port: PORT,
             key: client(&format!("{network}.{who}"), name),
@@ -115,6 +116,7 @@ fn compare(kinds: &[&str], rule: Rule, is_strict: bool, steps: &[(u32, u8, u8)])
 fn assign(file: &File, measure: Measure, clients: u32, second: u64) -> u64 {
     let (balancer, before) = (Balancer::default(), file.group(0).counters.sticks());
     let choice = Choice {
+        is_forecast: false,
         groups: &file.0.groups,
         port: PORT,
         key: client("10.8.0.1", None),

@@ -118,7 +118,8 @@ fn of_cluster(
     let groups = generation.groups.iter().map(|group| {
         let has_addresses = group.targets.firsts().all(|(_, it)| it.has_endpoint());
         let unresolved = (!has_addresses).then_some(LOOKUP_LAG);
-        let accepts_any_answer = excuses_wrong_answers(&generation.groups, group);
+        let accepts_any_answer =
+            excuses_wrong_answers(&generation.groups, group, sources.clock.now());
         GroupFacts {
             id: group.stick_id,
             status: group.status(),
@@ -157,13 +158,13 @@ fn of_cluster(
 /// A wrong answer may come from a server's limit for one address, which would follow the traffic to the
 /// next node. So another group that passes excuses it. If the check disables its group, the answer means
 /// that clients fail, so the other group must also take the new clients.
-fn excuses_wrong_answers(groups: &Groups, group: &Group) -> bool {
+fn excuses_wrong_answers(groups: &Groups, group: &Group, now: Millis) -> bool {
     let passes = |it: &Group| it.id != group.id && it.passes_here() && it.status().is_usable();
     let another_passes = || groups.of_service(group.service).any(passes);
     match group.health.status_by_wrong_answers() {
         Status::Up => false,
         Status::Draining => another_passes(),
-        Status::Disabled => another_passes() && !is_only_choice(groups, group),
+        Status::Disabled => another_passes() && !is_only_choice(groups, group, now),
     }
 }
 
