@@ -40,13 +40,9 @@ pub fn harms_no_client(row: &str, start: Start, test: impl FnOnce(&Node<'_>) + S
                     ..node.client(id)
                 })
             };
-            thread::scope(|scope| {
-                let all = Vec::from_iter((0..REGULARS).map(|id| scope.spawn(move || ask(id))));
-                Vec::from_iter(
-                    all.into_iter()
-                        .map(|it| it.join().unwrap().expect("a regular client is refused")),
-                )
-            })
+            // Connect one client after the other. Two workers that choose at once may take the same server,
+            // and `least-connections` would then send all visitors to the other one.
+            Vec::from_iter((0..REGULARS).map(|id| ask(id).expect("a regular client is refused")))
         };
         let before = ask_regulars();
         assert!(before.contains(&0), "the first server has no client");
