@@ -313,7 +313,8 @@ fn a_node_that_gets_wrong_answers_stays_ready_while_another_server_passes() {
     site.command("enable 1");
     wait_ready(&site.cluster, &[1, 2]);
     site.command("sticks move 192.0.2.1 0");
-    assert!(site.command("explain 192.0.2.1").contains("may fail"));
+    let forecast = site.command("explain 192.0.2.1");
+    assert!(forecast.contains("may fail"), "{forecast}");
     FULL.store(2, Ordering::SeqCst);
     wait_ready(&site.cluster, &[2]);
 }
