@@ -103,21 +103,14 @@ impl Misses {
 
     /// Records a hang-up. Returns whether the misses count against the target.
     pub(super) fn add_hang_up(&self, miss: Miss) -> bool {
-        self.add(
-            miss,
-            |Series {
-                 hang_ups,
-                 has_burst,
-                 ..
-             }| {
-                hang_ups.retain(|it| it.client != miss.client);
-                hang_ups.truncate(SEVERAL - 1);
-                hang_ups.insert(0, miss);
-                let oldest = hang_ups.get(SEVERAL - 1);
-                *has_burst |= oldest.is_some_and(|it| miss.at <= it.at + BURST_WITHIN);
-                oldest.is_some()
-            },
-        )
+        self.add(miss, |series| {
+            series.hang_ups.retain(|it| it.client != miss.client);
+            series.hang_ups.truncate(SEVERAL - 1);
+            series.hang_ups.insert(0, miss);
+            let oldest = series.hang_ups.get(SEVERAL - 1);
+            series.has_burst |= oldest.is_some_and(|it| miss.at <= it.at + BURST_WITHIN);
+            oldest.is_some()
+        })
     }
 
     fn add(&self, miss: Miss, begins_to_count: impl FnOnce(&mut Series) -> bool) -> bool {

@@ -1,6 +1,7 @@
 //! Chooses the group for a new client, by the `balance` policy.
 
-use std::collections::HashMap;
+use std::cell::RefCell;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -39,26 +40,25 @@ pub(super) struct Balancer {
 }
 
 /// The inputs for choosing a group, either for a new client or for a connection that gets no stick.
-#[derive(Clone, Copy)]
 pub(super) struct Choice<'g, 'a> {
     pub groups: &'g Groups,
     pub port: Port,
     pub key: KeyRef<'a>,
     pub tried: &'a [StickId],
     pub now: Millis,
-    /// Whether the choice only predicts a group, and so must change nothing.
-    pub is_forecast: bool,
+    /// The groups that this choice has passed over because they hang up.
+    pub avoided: RefCell<BTreeSet<GroupId>>,
 }
 
 impl<'g, 'a> Choice<'g, 'a> {
-    fn new(groups: &'g Groups, port: Port, key: KeyRef<'a>, now: Millis) -> Self {
+    pub fn new(groups: &'g Groups, port: Port, key: KeyRef<'a>, now: Millis) -> Self {
         Choice {
             groups,
             port,
             key,
             tried: &[],
-            is_forecast: false,
             now,
+            avoided: RefCell::default(),
         }
     }
 
@@ -81,15 +81,12 @@ impl<'g, 'a> Choice<'g, 'a> {
             && !self.avoids(group)
     }
 
-    /// Returns whether the client prefers other groups to `group`. If hang-ups are the reason, the client
-    /// is counted towards the group's next try.
+    /// Returns whether the client prefers other groups to `group`. If hang-ups are the reason, the group
+    /// is added to `avoided`.
     fn avoids(&self, group: &Group) -> bool {
         let doubt = doubt(group, self.port, self.key, self.now);
-        if doubt == Some(Doubt::HangsUp)
-            && !self.is_forecast
-            && let Some(target) = group.targets.used(self.port)
-        {
-            target.state.misses.note_spared();
+        if doubt == Some(Doubt::HangsUp) {
+            self.avoided.borrow_mut().insert(group.id);
         }
         doubt.is_some()
     }
@@ -217,16 +214,27 @@ impl Balancer {
 
 /// The implementation of the selection rules.
 impl Balancer {
-    /// Chooses a group by `rule`. Tries the lineup (the cached list of groups that take new
-    /// clients) first, and scans all groups of the service only if that finds no group.
+    /// Chooses a group by `rule`, and counts the client towards the next try of each group that it has
+    /// avoided because of hang-ups.
     pub fn choose_by<'g>(&self, rule: Rule, choice: &Choice<'g, '_>) -> Option<&'g Group> {
+        let chosen = self.find_by(rule, choice)?;
+        let avoided = choice.avoided.take().into_iter();
+        avoided
+            .filter(|&id| id != chosen.id)
+            .filter_map(|id| choice.groups.get(id)?.targets.used(choice.port))
+            .for_each(|target| target.state.misses.note_spared());
+        Some(chosen)
+    }
+
+    /// Finds the best group by `rule`. Tries the lineup (the cached list of groups that take new
+    /// clients) first, and scans all groups of the service only if that finds no group.
+    fn find_by<'g>(&self, rule: Rule, choice: &Choice<'g, '_>) -> Option<&'g Group> {
         self.choose_in_lineup(rule, choice).or_else(|| {
-            let candidates = with_room(choice.candidates());
-            // Count the client at groups outside the lineup too, or they would never be tried again.
+            // Note the avoided groups outside the lineup too, or they would never be tried again.
             for group in up_for(choice.groups, choice.port, choice.key) {
                 choice.avoids(group);
             }
-            self.compare_all(rule, choice, &candidates)
+            self.compare_all(rule, choice, &with_room(choice.candidates()))
         })
     }
 
@@ -452,13 +460,8 @@ pub(crate) fn possible_groups<'g>(
 ) -> Vec<&'g Group> {
     if policy == Balance::Hash || key.ip.is_everybody() {
         let balancer = Balancer::default();
-        let choice = Choice {
-            is_forecast: true,
-            ..Choice::new(groups, port, key, now)
-        };
-        return Vec::from_iter(
-            balancer.choose_by(balancer.rule_for_key(Balance::Hash, groups, key), &choice),
-        );
+        let rule = balancer.rule_for_key(Balance::Hash, groups, key);
+        return Vec::from_iter(balancer.find_by(rule, &Choice::new(groups, port, key, now)));
     }
     let mut possible = with_room(candidates_for(groups, port, key, &[], now));
     possible.sort_by_cached_key(|it| it.label());

@@ -11,7 +11,7 @@ use crate::config::{Balance, GroupId, valid};
 use crate::groups::{Group, GroupRegistry, Miss, SharedStatus, Status, StickId};
 use crate::net::address::Port;
 use crate::proxy::generation::Generation;
-use crate::stick_table::balance::Balancer;
+use crate::stick_table::balance::{Balancer, possible_groups};
 use crate::stick_table::{
     ClientIp, KeyRef, candidates_for, is_only_choice, is_outranked, key_hash,
 };
@@ -279,7 +279,14 @@ fn most_clients_of_a_quiet_service_avoid_a_server_that_hangs_up() {
             if groups[0] == backup {
                 file.fail(2, PORT, Errno::CONNREFUSED, second);
             }
-            file.candidates(&[], second); // as `explain` does, which counts as no client
+            // The forecast of `explain` must not count as a client.
+            possible_groups(
+                Balance::Hash,
+                &file.0.groups,
+                PORT,
+                client(&address, None),
+                at(second),
+            );
             let is_sent_there = file.sends_to_first(&address, second);
             if is_sent_there {
                 file.group(0).note_hang_up(PORT, miss(&address, second));
@@ -288,6 +295,18 @@ fn most_clients_of_a_quiet_service_avoid_a_server_that_hangs_up() {
         };
         assert_eq!(Vec::from_iter((1..=16).filter(fails)), [1, 2, 3, 7, 11, 15]);
     }
+}
+
+#[test]
+fn a_client_that_finds_the_other_server_full_counts_once_towards_the_next_try() {
+    let file = File::new("", &["", "max_connections = 1"]);
+    assert!(file.group(1).counters.slots.set_max(Some(1)).is_empty());
+    file.group(1).counters.slots.count_existing();
+    for address in ["10.8.0.1", "10.8.0.2", "10.8.0.3"] {
+        file.group(0).note_hang_up(PORT, miss(address, 100));
+    }
+    let tries = [200, 300, 400, 500].map(|second| file.sends_to_first("10.9.5.1", second));
+    assert_eq!(tries, [false, false, false, true]);
 }
 
 #[test]

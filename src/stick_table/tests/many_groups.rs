@@ -81,13 +81,10 @@ fn compare(kinds: &[&str], rule: Rule, is_strict: bool, steps: &[(u32, u8, u8)])
         change(&file, id % kinds.len() as u32, what, second);
         let network = ["10.9.5", "10.9.6", "10.8.0"][usize::from(who % 3)];
         let name = [None, Some("ab"), Some("axb"), Some("ax"), Some("x")][usize::from(who % 5)];
+        let key = client(&format!("{network}.{who}"), name);
         let choice = Choice {
-            is_forecast: false,
-            groups: &file.0.groups,
-            port: PORT,
-            key: client(&format!("{network}.{who}"), name),
             tried: &[StickId(who.into())],
-            now: at(second),
+            ..Choice::new(&file.0.groups, PORT, key, at(second))
         };
         let candidates = with_room(choice.candidates());
         let (expected, chosen) = (
@@ -115,14 +112,7 @@ fn compare(kinds: &[&str], rule: Rule, is_strict: bool, steps: &[(u32, u8, u8)])
 /// Assigns `clients` new clients at time `second`. Returns how many of them group 0 got.
 fn assign(file: &File, measure: Measure, clients: u32, second: u64) -> u64 {
     let (balancer, before) = (Balancer::default(), file.group(0).counters.sticks());
-    let choice = Choice {
-        is_forecast: false,
-        groups: &file.0.groups,
-        port: PORT,
-        key: client("10.8.0.1", None),
-        tried: &[],
-        now: at(second),
-    };
+    let choice = Choice::new(&file.0.groups, PORT, client("10.8.0.1", None), at(second));
     for _ in 0..clients {
         let chosen = balancer
             .choose_in_lineup(Rule::Least(measure), &choice)
