@@ -312,9 +312,24 @@ fn a_node_that_gets_wrong_answers_stays_ready_while_another_server_passes() {
     wait_ready(&site.cluster, &[2]);
     site.command("enable 1");
     wait_ready(&site.cluster, &[1, 2]);
-    site.command("sticks move 192.0.2.1 0");
+    let moved = site.command("sticks move 192.0.2.1 0");
     let forecast = site.command("explain 192.0.2.1");
-    assert!(forecast.contains("may fail"), "{forecast}");
+    assert!(forecast.contains("may fail"), "{moved}{forecast}");
     FULL.store(2, Ordering::SeqCst);
     wait_ready(&site.cluster, &[2]);
+}
+
+#[test]
+#[ignore = "takes long, needs root"]
+fn explain_warns_a_known_client_whose_server_is_silent_only_to_this_node() {
+    let (site, _servers) = checking_pair(greet, "Draining");
+    site.expect("sticks move 192.0.2.1 0", &["belongs to group 0"]);
+    let await_forecast =
+        |text| eventually(text, || site.command("explain 192.0.2.1").contains(text));
+    await_forecast("would be served");
+    site.cluster.network.drop_packets(1, "tcp sport 5290");
+    await_forecast("group 0 has failed its last health check");
+    await_forecast("may fail");
+    site.cluster.network.pass_packets(1);
+    await_forecast("would be served");
 }

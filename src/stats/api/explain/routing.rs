@@ -120,6 +120,8 @@ impl Forecaster<'_> {
             forecast.advise(
                 "look for a limit or an access rule for this node's address on that server",
             );
+        } else if !group.state().fails_checks && group.health.failed_checks().is_some() {
+            warn_of_failed_check(forecast, group);
         }
         let fails_but_accepts = group.state().is_out_by_checks()
             && group.health.failed_checks().is_some()
@@ -228,10 +230,7 @@ impl Forecaster<'_> {
             .all(|it| it.health.failed_checks().is_some())
         {
             for group in possible.iter().take(MAX_GROUPS) {
-                forecast.add(
-                    Outcome::Doubtful,
-                    format!("{} has failed its last health check", group.title()),
-                );
+                warn_of_failed_check(forecast, group);
             }
         }
         let tried = Vec::from_iter(possible.iter().map(|it| it.stick_id));
@@ -324,4 +323,9 @@ impl Forecaster<'_> {
             _ => format!("{}, which is {shown}: {}", group.title(), group.reason()),
         }
     }
+}
+
+fn warn_of_failed_check(forecast: &mut Forecast, group: &Group) {
+    let line = format!("{} has failed its last health check", group.title());
+    forecast.add(Outcome::Doubtful, line);
 }
