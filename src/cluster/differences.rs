@@ -28,9 +28,8 @@ impl DepartedGroups {
     pub fn update(&mut self, agreed: &Agreed, roles: &Roles) {
         // Remember a group until it has left all members' settings, which can follow the roles late.
         self.0.retain(|&it| agreed.is_configured(it));
-        let discovered = || roles.discovered.values().flat_map(|it| it.iter());
-        self.0.extend(discovered().map(|it| it.group));
-        for listed in discovered().filter(|it| it.is_listed) {
+        self.0.extend(roles.all_discovered().map(|it| it.group));
+        for listed in roles.all_discovered().filter(|it| it.is_listed) {
             self.0.remove(&listed.group);
         }
     }

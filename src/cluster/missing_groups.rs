@@ -18,13 +18,7 @@ impl Cluster {
     /// `old`. The log may not have this node's new groups yet.
     pub(crate) fn warnings_after_reload(&self, old: &Generation, new: &Generation) -> Vec<String> {
         let log = self.link.log();
-        let discovered = BTreeSet::from_iter(
-            log.roles
-                .discovered
-                .values()
-                .flat_map(|it| it.iter())
-                .map(|it| it.group),
-        );
+        let discovered = BTreeSet::from_iter(log.roles.all_discovered().map(|it| it.group));
         let identities = BTreeSet::from_iter(new.identified_groups().map(|it| Some(it.1)));
         let is_listed = |group: &Group| group.settings.discovered_ip().is_none();
         let is_foreign = |it: &&MemberGroup| {

@@ -12,7 +12,6 @@ use crate::groups::{Group, Status, StickId};
 use crate::stick_table::history;
 use crate::util::event_log::{EventKind, EventLog};
 use crate::util::locks::Lock;
-use crate::util::node_hosts::with_hosts;
 
 use super::generation::Generation;
 use super::shared::Shared;
@@ -164,9 +163,7 @@ impl Statuses {
         }
         let why = match (cause, reason.as_str()) {
             (Some(cause), "") => cause.to_owned(),
-            (Some(cause), reason) if cause == reason || with_hosts(cause.to_owned()) == reason => {
-                reason.to_owned()
-            }
+            (Some(cause), reason) if cause == reason => reason.to_owned(),
             (Some(cause), reason) => format!("{cause}; {reason}"),
             (None, "") => CONFIGURED_UP.to_owned(),
             (None, reason) => reason.to_owned(),

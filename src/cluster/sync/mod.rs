@@ -37,6 +37,7 @@ use crate::stick_table::replicated::ops::HealthStatus;
 use crate::stick_table::route::StickTable;
 use crate::util::clock::Millis;
 use crate::util::liveness::Liveness;
+use crate::util::node_hosts::with_hosts;
 use statuses::{Progress, Source};
 
 /// How long a new leader of the stick table waits before it writes the groups' health statuses to
@@ -222,7 +223,7 @@ impl Synchronizer {
                 }
                 _ => continue,
             };
-            changes.push((group.id, cause.to_owned(), Level::Debug));
+            changes.push((group.id, with_hosts(cause.to_owned()), Level::Debug));
         }
     }
 

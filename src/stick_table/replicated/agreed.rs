@@ -201,6 +201,11 @@ pub(crate) type Addresses = Arc<BTreeMap<GroupName, Logged<IpAddr>>>;
 pub(crate) const MAX_NAMES: usize = 8_192;
 
 impl Roles {
+    /// Returns the addresses that `discover` has found, once for each node that has found them.
+    pub fn all_discovered(&self) -> impl Iterator<Item = &Discovered> {
+        self.discovered.values().flat_map(|it| it.iter())
+    }
+
     /// Returns the number under which operators see the group `id`. This is the number from the
     /// configuration of the node that last wrote the group's [`Label`] to the log.
     pub fn number_of(&self, id: StickId) -> GroupId {

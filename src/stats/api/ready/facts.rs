@@ -113,13 +113,12 @@ fn of_cluster(
     sources: &Sources,
     voter_contact: &mut VoterContact,
 ) -> ClusterFacts {
-    let health = &sources.health;
+    let (health, now) = (&sources.health, sources.clock.now());
     let (node, raft) = (cluster.node.stats(), cluster.stick_table.status());
     let groups = generation.groups.iter().map(|group| {
         let has_addresses = group.targets.firsts().all(|(_, it)| it.has_endpoint());
         let unresolved = (!has_addresses).then_some(LOOKUP_LAG);
-        let accepts_any_answer =
-            excuses_wrong_answers(&generation.groups, group, sources.clock.now());
+        let accepts_any_answer = excuses_wrong_answers(&generation.groups, group, now);
         GroupFacts {
             id: group.stick_id,
             status: group.status(),
@@ -131,11 +130,7 @@ fn of_cluster(
     });
     ClusterFacts {
         node: raft.node,
-        table: match table(
-            &node,
-            &raft,
-            voter_contact.update(&raft, sources.clock.now()),
-        ) {
+        table: match table(&node, &raft, voter_contact.update(&raft, now)) {
             _ if cluster.node.is_behind_others() => Table::Refusing,
             Table::Refusing if node.has_lease && cluster.node.speed().commits_slowly => {
                 Table::NoLeaderAnywhere

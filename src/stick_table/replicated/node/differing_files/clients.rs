@@ -75,10 +75,9 @@ impl DifferingFiles {
     ) -> Option<Obstacle> {
         let (replica, now) = (&self.cx.replica, self.cx.runtime.running_time());
         let (others, roles) = (!replica.bit_of(self.cx.identity.node), replica.roles());
-        let mut discovered = roles.discovered.values().flat_map(|it| it.iter());
         if !self.may_regroup(key) || mutated!(ResetsAtMissingGroups) {
             Some(Obstacle::Settings)
-        } else if discovered.any(|it| it.group == from) {
+        } else if roles.all_discovered().any(|it| it.group == from) {
             Some(Obstacle::Discovered)
         } else if replica.look_at(key, |it| it.nodes & others != 0) == Some(true) {
             Some(Obstacle::ConnectedElsewhere)
