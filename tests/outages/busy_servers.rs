@@ -11,8 +11,8 @@ use rustix::process::Signal;
 use super::clients::{self, Client};
 use super::one_node::{self, Node, SLOWEST_VERDICT, harms_no_client, is_open};
 use super::servers::{self, LMUTIL, Start};
-use crate::support::eventually;
 use crate::support::wait::eventually_within;
+use crate::support::{eventually, http};
 
 /// Sends a command to Redis, and waits until it has ended.
 pub fn redis_command(client: &Client<'_>, command: &str) {
@@ -103,7 +103,14 @@ fn a_replica_that_was_full_gets_the_writers_and_a_former_primary_stays_out() {
         let fill = || node.fill(1, clients::redis_read, &kept);
         one_node::repeat_during(fill, || thread::sleep(Duration::from_secs(4)));
         drop(kept);
-        thread::sleep(Duration::from_secs(8)); // the replica's first check is failing again by then
+        eventually("the replica is Disabled for writers again", || {
+            let groups = http::json(one_node::statistics(), "/api/v1/groups");
+            groups
+                .as_array()
+                .unwrap()
+                .iter()
+                .any(|it| it["status"] == "Disabled")
+        });
 
         node.servers[0].signal(Signal::STOP);
         command(&["disable", "--keep", "writer/10.0.0.11"]);

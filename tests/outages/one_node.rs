@@ -113,7 +113,7 @@ pub fn repeat_during(mut step: impl FnMut() + Send, main: impl FnOnce()) {
     });
 }
 
-fn statistics() -> SocketAddr {
+pub fn statistics() -> SocketAddr {
     (Ipv4Addr::LOCALHOST, 2340).into()
 }
 

@@ -109,9 +109,15 @@ fn users_get_a_server_with_a_free_seat_and_holders_stay() {
 #[test]
 fn the_seat_check_counts_free_seats_and_passes_exit_codes_on() {
     let script = EXAMPLE.split("'''").nth(1).unwrap();
-    let run = |lmutil: &str| {
+    let files = real::directory();
+    // `lmutil lmstat` then runs the shell script `lmstat`.
+    std::os::unix::fs::symlink("/bin/sh", files.path().join("lmutil")).unwrap();
+    let run = |lmstat: &str| {
+        fs::write(files.path().join("lmstat"), lmstat).unwrap();
         let mut shell = std::process::Command::new("/bin/sh");
-        shell.args(["-c", &format!("timeout() {{ {lmutil}; }}{script}")]);
+        shell
+            .args(["-c", &format!("PATH=.:$PATH{script}")])
+            .current_dir(files.path());
         shell.output().unwrap()
     };
     let full = "(Total of 5 licenses issued;  Total of 5 licenses in use)";
@@ -131,9 +137,9 @@ fn the_seat_check_counts_free_seats_and_passes_exit_codes_on() {
         let text = String::from_utf8(output.stdout).unwrap();
         assert_eq!(text, format!("free seats: {free}\n"), "{report}");
     }
-    assert_eq!(run("return 124").stdout, b"free seats: unknown\n");
+    assert_eq!(run("exit 124").stdout, b"free seats: unknown\n");
     for code in [1, 126, 127] {
-        assert_eq!(run(&format!("return {code}")).status.code(), Some(code));
+        assert_eq!(run(&format!("exit {code}")).status.code(), Some(code));
     }
 }
 
