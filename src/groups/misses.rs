@@ -212,7 +212,8 @@ impl Misses {
 
     /// Returns whether the client with this key hash may try the target again, or `None` if no misses
     /// count. Each try may cost a client its connection, so the pause grows while the misses go on.
-    /// After hang-ups, the pause also lasts for `SPARED_BETWEEN_TRIES` new clients.
+    /// After hang-ups, the pause also lasts for `SPARED_BETWEEN_TRIES` new clients. Without a burst, only
+    /// that number counts, or a rush of clients after a night of robots would all stick to other servers.
     ///
     /// Tries of missed clients do not delay other clients. Otherwise a client that is never answered
     /// could take every try, and keep a working server out for ever.
@@ -224,8 +225,11 @@ impl Misses {
                 None => series.tried_by_other,
             };
             let pause = (tried.at.since(since) / 4).clamp(PAUSE_AFTER_SILENCE, FAILURE_LASTS);
-            let has_spared = series.hang_ups.is_empty() || tried.spared >= SPARED_BETWEEN_TRIES;
-            Some(has_spared && (tried.at + pause).min(latest + FAILURE_LASTS) <= now)
+            let has_paused = (tried.at + pause).min(latest + FAILURE_LASTS) <= now;
+            if series.hang_ups.is_empty() {
+                return Some(has_paused);
+            }
+            Some(tried.spared >= SPARED_BETWEEN_TRIES && (has_paused || !series.has_burst))
         })?
     }
 

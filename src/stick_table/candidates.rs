@@ -7,7 +7,7 @@
 //! 2. Its `clients` setting matches the client most closely.
 //! 3. It has passed its health checks at least once, unless no group has.
 //! 4. It has the lowest `backup` rank among the groups that have not just failed.
-//! 5. It does not hang up, unless all remaining groups do.
+//! 5. It does not hang up, unless all remaining groups do, or the others are full (see [`least_doubted`]).
 //!
 //! `balance` then chooses among the remaining groups.
 
@@ -61,9 +61,8 @@ pub(crate) fn candidates_for<'g>(
                 doubt => working.push((doubt, group)),
             }
         }
-        if let Some(least) = working.iter().map(|it| it.0).min() {
-            let best = working.into_iter().filter(|it| it.0 == least);
-            return best.map(|it| it.1).collect();
+        if !working.is_empty() {
+            return least_doubted(&working, now);
         }
         if last_resort.is_empty() {
             last_resort = failed;
@@ -73,6 +72,18 @@ pub(crate) fn candidates_for<'g>(
         }
     }
     last_resort
+}
+
+/// Returns the groups with the weakest doubt. If they are all full, adds the groups that hang up but are
+/// not Failing, because robots may have caused those hang-ups.
+fn least_doubted<'g>(groups: &[(Option<Doubt>, &'g Group)], now: Millis) -> Vec<&'g Group> {
+    let least = groups.iter().map(|it| it.0).min().flatten();
+    let mut best = groups.iter().filter(|it| it.0 == least);
+    let are_full = best.all(|it| !it.1.counters.slots.has_room());
+    let kept = groups.iter().filter(|&&(doubt, group)| {
+        doubt == least || (are_full && doubt == Some(Doubt::HangsUp) && !group.fails_clients(now))
+    });
+    kept.map(|it| it.1).collect()
 }
 
 /// Returns why this new client should prefer other groups to `group`. With `key = "everybody"`, only

@@ -297,16 +297,34 @@ fn most_clients_of_a_quiet_service_avoid_a_server_that_hangs_up() {
     }
 }
 
-#[test]
-fn a_client_that_finds_the_other_server_full_counts_once_towards_the_next_try() {
-    let file = File::new("", &["", "max_connections = 1"]);
-    assert!(file.group(1).counters.slots.set_max(Some(1)).is_empty());
-    file.group(1).counters.slots.count_existing();
-    for address in ["10.8.0.1", "10.8.0.2", "10.8.0.3"] {
-        file.group(0).note_hang_up(PORT, miss(address, 100));
+/// Returns two groups. Group 0 has hung up on three addresses, the last time at second 100.
+fn after_hang_ups(seconds_apart: u64) -> File {
+    let file = File::new("", &["", ""]);
+    for host in [2, 1, 0] {
+        let miss = miss(&format!("10.8.0.{host}"), 100 - host * seconds_apart);
+        file.group(0).note_hang_up(PORT, miss);
     }
-    let tries = [200, 300, 400, 500].map(|second| file.sends_to_first("10.9.5.1", second));
-    assert_eq!(tries, [false, false, false, true]);
+    file
+}
+
+#[test]
+fn a_rush_of_clients_soon_tries_a_server_whose_hang_ups_were_far_apart() {
+    for (seconds_apart, first_try) in [(6, Some(3)), (1, None)] {
+        let file = after_hang_ups(seconds_apart);
+        let found = (0..60).find(|host| file.sends_to_first(&format!("10.9.5.{host}"), 101));
+        assert_eq!(found, first_try);
+    }
+}
+
+#[test]
+fn clients_wait_for_a_full_server_only_if_the_other_is_failing() {
+    for (seconds_apart, first_try) in [(6, 0), (1, 3)] {
+        let file = after_hang_ups(seconds_apart);
+        assert!(file.group(1).counters.slots.set_max(Some(1)).is_empty());
+        file.group(1).counters.slots.count_existing();
+        let found = (0..9).find(|host| file.sends_to_first(&format!("10.9.5.{host}"), 120));
+        assert_eq!(found, Some(first_try));
+    }
 }
 
 #[test]
