@@ -21,6 +21,11 @@ impl FarClient {
     pub fn new(scene: &Scene) -> FarClient {
         let (host, router) = (Host::new().unwrap(), &scene.cluster.network.clients);
         let link = FarLink::new([&host, router], DELAY, 1);
+        // Make room for whole TCP windows. On a busy machine, the default queue of 500 packets overflows,
+        // and the link then loses far more than 1 %.
+        for end in [&host, router] {
+            end.ip("link set far txqueuelen 30000");
+        }
         host.ip(format!("address add {ADDRESS}/32 dev far"));
         host.ip("route add default dev far");
         router.ip(format!("route add {ADDRESS} dev far"));

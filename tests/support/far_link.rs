@@ -58,9 +58,7 @@ fn tunnel(host: &Host) -> File {
         assert_eq!(result, 0, "{}", std::io::Error::last_os_error());
         file
     });
-    // Make room for whole TCP windows. On a busy machine, the default queue of 500 packets overflows,
-    // and the link then loses far more than it should.
-    host.ip("link set far txqueuelen 100000 up");
+    host.ip("link set far up");
     file
 }
 
