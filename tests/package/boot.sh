@@ -15,13 +15,14 @@ if [[ ! -e $root/merged ]]; then
 fi
 system=$root/merged
 
-# A control group of its own in both hierarchies that systemd 252 uses.
+# A control group of its own in both hierarchies that systemd 252 uses. It takes ROOT's random name, because a
+# killed test leaves its groups behind, and process ids are reused.
 for hierarchy in "cgroup2 unified" "cgroup systemd none,name=systemd"; do
     read -r type name options <<<"$hierarchy"
     mkdir -p "$root/$name"
     mountpoint -q "$root/$name" || mount -t "$type" ${options:+-o "$options"} "$type" "$root/$name"
-    mkdir "$root/$name/tcpffee-test-$$"
-    echo $$ >"$root/$name/tcpffee-test-$$/cgroup.procs"
+    mkdir -p "$root/$name/${root##*/}"
+    echo $$ >"$root/$name/${root##*/}/cgroup.procs"
 done
 export system kind
 

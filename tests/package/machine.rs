@@ -362,18 +362,17 @@ impl Drop for Machine {
 
 impl Machine {
     fn remove_groups(&self) {
-        // Its groups are named after the first process of all, which became `unshare`.
-        let name = format!("tcpffee-test-{}", self.unshare.id());
         let root = self.place.path().to_owned();
         self.host.run(move || {
             // Its processes have been killed, and end one by one.
-            holds_within(PATIENCE, || is_without_groups(&root, &name));
+            holds_within(PATIENCE, || is_without_groups(&root));
         });
     }
 }
 
-/// Removes the system's control groups. True: all are gone.
-fn is_without_groups(root: &Path, name: &str) -> bool {
+/// Removes the system's control groups, which are named after `root`. True: all are gone.
+fn is_without_groups(root: &Path) -> bool {
+    let name = root.file_name().expect("a temporary directory has a name");
     ["unified", "systemd"].into_iter().all(|hierarchy| {
         let top = root.join(hierarchy).join(name);
         let find = Command::new("find")
