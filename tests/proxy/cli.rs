@@ -391,6 +391,31 @@ fn the_demo_shows_stickiness_and_leaves_nothing_behind() {
     });
 }
 
+#[test]
+#[ignore = "needs root"]
+fn a_killed_demo_starts_again_with_the_same_process_id() {
+    let temporary = tempfile::tempdir().unwrap();
+    for _ in 0..2 {
+        let path = temporary.path().to_owned();
+        netns::in_new_namespace(move || {
+            let mut container = Command::new("unshare")
+                .args(["--pid", "--kill-child", "--mount-proc"])
+                .arg(binary())
+                .arg("demo")
+                .env("TMPDIR", path)
+                .stdin(Stdio::null())
+                .stdout(Stdio::piped())
+                .spawn()
+                .unwrap();
+            let printed = Log::read_from(container.stdout.take().unwrap());
+            printed.wait("what to try", |line| line.contains("Ctrl-C ends the demo"));
+            container.kill().unwrap();
+            container.wait().unwrap();
+            printed.wait_end();
+        });
+    }
+}
+
 /// The name of the server that answers a GET.
 fn get(from: IpAddr, port: u16) -> String {
     let stream = client::connect(from, SocketAddr::from(([127, 0, 0, 1], port))).unwrap();

@@ -4,10 +4,11 @@
 mod server;
 
 use std::fs::DirBuilder;
+use std::hash::{BuildHasher, RandomState};
 use std::net::SocketAddr;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::PathBuf;
-use std::{env, fs, io, process};
+use std::{env, fs, io};
 
 use crate::config::{self, Checked, Environment, GroupSettings, Problems, TargetAddr};
 use crate::util::shell_word;
@@ -185,7 +186,10 @@ struct Directory(PathBuf);
 
 impl Directory {
     fn create() -> Result<Directory, DemoError> {
-        let path = env::temp_dir().join(format!("tcpffee-demo-{}", process::id()));
+        // The name is random, because a killed demo leaves its directory behind, and a restarted
+        // container has the same process id again.
+        let random = RandomState::new().hash_one(()) >> 32;
+        let path = env::temp_dir().join(format!("tcpffee-demo-{random:08x}"));
         let created = DirBuilder::new().mode(0o700).create(&path);
         let failed = |error| DemoError::Directory {
             path: path.clone(),
