@@ -312,9 +312,11 @@ fn a_node_that_gets_wrong_answers_stays_ready_while_another_server_passes() {
     wait_ready(&site.cluster, &[2]);
     site.command("enable 1");
     wait_ready(&site.cluster, &[1, 2]);
-    let moved = site.command("sticks move 192.0.2.1 0");
-    let forecast = site.command("explain 192.0.2.1");
-    assert!(forecast.contains("may fail"), "{moved}{forecast}");
+    site.expect("sticks move 192.0.2.1 0", &["belongs to group 0"]);
+    eventually("the forecast names the wrong answer", || {
+        let forecast = site.command("explain 192.0.2.1");
+        forecast.contains("may fail") && forecast.contains("of this node wrongly")
+    });
     FULL.store(2, Ordering::SeqCst);
     wait_ready(&site.cluster, &[2]);
 }

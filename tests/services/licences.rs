@@ -112,11 +112,13 @@ fn the_seat_check_counts_free_seats_and_passes_exit_codes_on() {
     let files = real::directory();
     // `lmutil lmstat` then runs the shell script `lmstat`.
     std::os::unix::fs::symlink("/bin/sh", files.path().join("lmutil")).unwrap();
+    // A stand-in without a time limit keeps a busy machine from changing the results.
+    let timeout = r#"timeout() { shift 2; "$@"; }"#;
     let run = |lmstat: &str| {
         fs::write(files.path().join("lmstat"), lmstat).unwrap();
         let mut shell = std::process::Command::new("/bin/sh");
         shell
-            .args(["-c", &format!("PATH=.:$PATH{script}")])
+            .args(["-c", &format!("{timeout}; PATH=.:$PATH{script}")])
             .current_dir(files.path());
         shell.output().unwrap()
     };
