@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use rustix::io::Errno;
 
+use super::misses::NextTry;
 use super::udp::LastTime;
 use super::{Group, Miss, Status, Target, TargetState};
 use crate::config::Protocol;
@@ -292,7 +293,7 @@ impl Group {
     /// returns the hash of the client's key.
     pub(crate) fn doubt(&self, port: Port, key: impl Fn() -> u64, now: Millis) -> Option<Doubt> {
         let state = self.targets.used(port).map(|it| &*it.state);
-        let is_due = state.and_then(|it| it.misses.is_due(&key, now));
+        let is_due = state.and_then(|it| Some(it.misses.next_try(&key, now)? == NextTry::Now));
         if let Some(failure) = self.failure_at(port).filter(|it| !it.is_due(now)) {
             let is_udp_silence = port.is_udp() && failure.error == Errno::TIMEDOUT;
             return (!is_udp_silence || is_due != Some(true)).then_some(Doubt::Failed);
@@ -314,6 +315,13 @@ impl Group {
         }
         let lacked_port = state?.failure.lacked_port.get()?;
         (now < lacked_port + PAUSE_AFTER_REFUSAL).then_some(Doubt::NoLocalPort)
+    }
+
+    /// Returns whether the pause between two tries of the target of `port` still lasts for the client with
+    /// this key hash.
+    pub(crate) fn pauses_tries(&self, port: Port, key: u64, now: Millis) -> bool {
+        let target = self.targets.used(port);
+        target.and_then(|it| it.state.misses.next_try(|| key, now)) == Some(NextTry::AfterPause)
     }
 
     /// Clears the failures of all targets. Call this when health checks or an operator bring the

@@ -69,6 +69,16 @@ struct Try {
     spared: usize,
 }
 
+/// When a client may try a target whose misses count against it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum NextTry {
+    Now,
+    /// After more new clients have avoided the target, or when all other groups are full.
+    AfterClients,
+    /// Not before the pause since the last try is over.
+    AfterPause,
+}
+
 /// One hang-up or missing answer.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Miss {
@@ -210,14 +220,14 @@ impl Misses {
         self.with_series(|it| it.missed_at(key()))?
     }
 
-    /// Returns whether the client with this key hash may try the target again, or `None` if no misses
+    /// Returns when the client with this key hash may try the target again, or `None` if no misses
     /// count. Each try may cost a client its connection, so the pause grows while the misses go on.
     /// After hang-ups, the pause also lasts for `SPARED_BETWEEN_TRIES` new clients. Without a burst, only
     /// that number counts, or a rush of clients after a night of robots would all stick to other servers.
     ///
     /// Tries of missed clients do not delay other clients. Otherwise a client that is never answered
     /// could take every try, and keep a working server out for ever.
-    pub(super) fn is_due(&self, key: impl FnOnce() -> u64, now: Millis) -> Option<bool> {
+    pub(super) fn next_try(&self, key: impl FnOnce() -> u64, now: Millis) -> Option<NextTry> {
         self.with_series(|series| {
             let (since, latest) = (series.counts_since?, series.misses.last()?.at);
             let tried = match series.missed_at(key()) {
@@ -226,10 +236,14 @@ impl Misses {
             };
             let pause = (tried.at.since(since) / 4).clamp(PAUSE_AFTER_SILENCE, FAILURE_LASTS);
             let has_paused = (tried.at + pause).min(latest + FAILURE_LASTS) <= now;
-            if series.hang_ups.is_empty() {
-                return Some(has_paused);
-            }
-            Some(tried.spared >= SPARED_BETWEEN_TRIES && (has_paused || !series.has_burst))
+            let hangs_up = !series.hang_ups.is_empty();
+            Some(if !has_paused && (series.has_burst || !hangs_up) {
+                NextTry::AfterPause
+            } else if hangs_up && tried.spared < SPARED_BETWEEN_TRIES {
+                NextTry::AfterClients
+            } else {
+                NextTry::Now
+            })
         })?
     }
 

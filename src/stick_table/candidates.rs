@@ -62,7 +62,7 @@ pub(crate) fn candidates_for<'g>(
             }
         }
         if !working.is_empty() {
-            return least_doubted(&working, now);
+            return least_doubted(&working, |it| it.pauses_tries(port, key_hash(key), now));
         }
         if last_resort.is_empty() {
             last_resort = failed;
@@ -74,14 +74,17 @@ pub(crate) fn candidates_for<'g>(
     last_resort
 }
 
-/// Returns the groups with the weakest doubt. If they are all full, adds the groups that hang up but are
-/// not Failing, because robots may have caused those hang-ups.
-fn least_doubted<'g>(groups: &[(Option<Doubt>, &'g Group)], now: Millis) -> Vec<&'g Group> {
+/// Returns the groups with the weakest doubt. If they are all full, adds the groups that hang up and are
+/// not in a pause between tries, because robots may have caused those hang-ups.
+fn least_doubted<'g>(
+    groups: &[(Option<Doubt>, &'g Group)],
+    is_paused: impl Fn(&Group) -> bool,
+) -> Vec<&'g Group> {
     let least = groups.iter().map(|it| it.0).min().flatten();
     let mut best = groups.iter().filter(|it| it.0 == least);
     let are_full = best.all(|it| !it.1.counters.slots.has_room());
     let kept = groups.iter().filter(|&&(doubt, group)| {
-        doubt == least || (are_full && doubt == Some(Doubt::HangsUp) && !group.fails_clients(now))
+        doubt == least || (are_full && doubt == Some(Doubt::HangsUp) && !is_paused(group))
     });
     kept.map(|it| it.1).collect()
 }

@@ -317,14 +317,26 @@ fn a_rush_of_clients_soon_tries_a_server_whose_hang_ups_were_far_apart() {
 }
 
 #[test]
-fn clients_wait_for_a_full_server_only_if_the_other_is_failing() {
-    for (seconds_apart, first_try) in [(6, 0), (1, 3)] {
+fn clients_wait_for_a_full_server_only_during_the_pause_after_a_burst() {
+    for (seconds_apart, first_try) in [(6, 109), (1, 110)] {
         let file = after_hang_ups(seconds_apart);
         assert!(file.group(1).counters.slots.set_max(Some(1)).is_empty());
         file.group(1).counters.slots.count_existing();
-        let found = (0..9).find(|host| file.sends_to_first(&format!("10.9.5.{host}"), 120));
+        let found = (109..120).find(|&second| file.sends_to_first("10.9.5.1", second));
         assert_eq!(found, Some(first_try));
     }
+}
+
+#[test]
+fn a_client_that_waits_for_a_full_server_counts_once_towards_the_next_try() {
+    let file = after_hang_ups(1);
+    let slots = &file.group(1).counters.slots;
+    assert!(slots.set_max(Some(1)).is_empty());
+    slots.count_existing();
+    assert!(!file.sends_to_first("10.9.5.1", 101));
+    assert!(slots.set_max(None).is_empty());
+    let tries = [120, 121, 122].map(|second| file.sends_to_first("10.9.5.1", second));
+    assert_eq!(tries, [false, false, true]);
 }
 
 #[test]
