@@ -104,7 +104,11 @@ pub fn https(place: &Place) -> Vec<Server> {
     place.run("openssl req -x509 -newkey ed25519 -nodes -subj /CN=test -keyout key -out cert");
     let config = "http { access_log off; server { listen $IP:443 ssl; ssl_protocols TLSv1.3;\n\
                   ssl_certificate $DIR/cert; ssl_certificate_key $DIR/key; return 200 $IP; } }";
-    vec![place.nginx(config, &[443])]
+    let nginx = place.nginx(config, &[443]);
+    // Give nginx priority, as a real server has its own processor. After a hang it must work off the
+    // handshakes in its backlog, which takes many seconds if it shares a busy core with the clients.
+    place.run(&format!("renice -n -15 -p {}", nginx.pid()));
+    vec![nginx]
 }
 
 /// A model of a licence server: a manager that names a port, and the vendor daemon at that port.
