@@ -99,7 +99,7 @@ spec:
               app: tcpffee
       containers:
         - name: tcpffee
-          image: tcpffee:0.5.1
+          image: tcpffee:0.5.2
           securityContext:
             readOnlyRootFilesystem: true
             allowPrivilegeEscalation: false
