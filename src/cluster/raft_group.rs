@@ -13,7 +13,7 @@ use tcpffee_raft::driver::{
     self, Handle, MakeMachine, Network, Preloaded, ProposalLimits, SNAPSHOT_AFTER_BYTES, Seed,
     Status,
 };
-use tcpffee_raft::ids::{ClusterId, NodeId};
+use tcpffee_raft::ids::NodeId;
 use tcpffee_raft::lease::LeaseWriter;
 use tcpffee_raft::membership::Statement;
 use tcpffee_raft::settings::{MAX_HEARTBEAT_MS, Settings};
@@ -320,13 +320,6 @@ pub(crate) fn secrets(config: &ProcessSettings) -> Result<Secrets, SecretFileErr
         path: path.clone(),
         source,
     })
-}
-
-/// Returns a random number from the operating system, for use as the id of a process or of an
-/// evacuation.
-pub(crate) fn random_number() -> io::Result<u64> {
-    let ClusterId(number) = ClusterId::draw().map_err(io::Error::other)?;
-    Ok(number as u64) // 64 of the 128 random bits are enough
 }
 
 /// Converts the saved sticks of a formerly standalone node into an initial state for a new cluster.

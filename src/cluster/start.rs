@@ -31,8 +31,8 @@ use crate::stick_table::replicated::{Replica, machine::machine};
 use crate::stick_table::save;
 use crate::stick_table::standalone::restore::RestoredEntry;
 use crate::util::event_log::EventLog;
-use crate::util::threads;
 use crate::util::watched_loops::WatchedLoops;
+use crate::util::{random_number, threads};
 
 const GROUPS: [RaftGroup; 2] = [RaftGroup::StickTable, RaftGroup::HealthChecks];
 
@@ -82,7 +82,7 @@ pub enum StartError {
     /// A thread cannot be started.
     #[error("cannot start the cluster's threads: {0}")]
     Thread(#[source] std::io::Error),
-    /// The operating system did not supply a random number.
+    /// The operating system did not supply a random number. Never returned; kept for released programs.
     #[error("cannot get a random number from the system: {0}")]
     Random(#[source] std::io::Error),
 }
@@ -168,7 +168,7 @@ impl PreparedCluster {
         let (macs, own) = identify(config, parts.environment)?;
         let secrets = raft_group::secrets(config)?;
         peers::check_reachable(config, &parts.names)?;
-        let boot = raft_group::random_number().map_err(StartError::Random)?;
+        let boot = random_number();
         let lease = raft_group::lease(RaftGroup::StickTable, config);
         let (sync, replica) = (Arc::default(), Replica::new(Arc::clone(&parts.registry)));
         let runtime = NodeRuntime::new(

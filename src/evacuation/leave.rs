@@ -17,7 +17,7 @@ use super::{
 use crate::cluster;
 use crate::cluster::side_link::{ANSWER_TIMEOUT, Link, explain, out_of_order};
 use crate::proxy::{Departure, Proxy};
-use crate::util::{counted, wait_until};
+use crate::util::{counted, random_number, wait_until};
 
 /// How long an evacuation waits for the cluster to have a leader.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -170,7 +170,7 @@ impl<'a> Leaving<'a> {
             proxy,
             moving: shared.held(),
             secrets: secrets.map_err(|error| error.to_string())?,
-            id: cluster::random_number().map_err(|error| error.to_string())?,
+            id: random_number(),
             aside: Vec::new(),
             blocks: Vec::new(),
             departure: Departure::default(),

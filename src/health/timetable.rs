@@ -2,7 +2,6 @@
 //! in the time.
 
 use std::collections::{BTreeSet, HashMap};
-use std::hash::{BuildHasher, RandomState};
 use std::time::{Duration, Instant};
 
 use super::checks::TargetKey;
@@ -166,8 +165,7 @@ fn next_after(due: Instant, interval: Duration, now: Instant) -> Instant {
 /// Returns a random duration below `spread`. It staggers the first checks of many targets, and of
 /// many load balancers that start together.
 pub(super) fn random_delay(spread: Duration) -> Duration {
-    // Use a hash as the random number: each new `RandomState` has different keys.
-    let random = RandomState::new().hash_one(()) >> 32;
+    let random = crate::util::random_number() >> 32;
     spread.mul_f64(random as f64 / f64::from(u32::MAX).next_up())
 }
 

@@ -16,6 +16,7 @@ pub mod state_file; // locks state files, and replaces them atomically
 pub(crate) mod threads; // spawns threads, and can reserve them in advance
 pub mod watched_loops; // lets the watchdog detect stuck event loops
 
+use std::hash::{BuildHasher, RandomState};
 use std::io::{self, Read};
 use std::time::{Duration, Instant};
 
@@ -33,6 +34,12 @@ pub(crate) fn stable_hash(text: &str) -> u64 {
     let bytes = <sha2::Sha256 as sha2::Digest>::digest(text).into_iter();
     let bytes = bytes.take(size_of::<u64>());
     bytes.fold(0, |hash, byte| hash << 8 | u64::from(byte))
+}
+
+/// Returns a random number for an id, a name or a delay. Do not use the number as a secret.
+pub(crate) fn random_number() -> u64 {
+    // Each new `RandomState` has different keys, which the operating system has seeded.
+    RandomState::new().hash_one(())
 }
 
 /// Polls `condition` every 2 ms until it is true. Returns `false` if `timeout` passes first.

@@ -4,14 +4,13 @@
 mod server;
 
 use std::fs::DirBuilder;
-use std::hash::{BuildHasher, RandomState};
 use std::net::SocketAddr;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::PathBuf;
 use std::{env, fs, io};
 
 use crate::config::{self, Checked, Environment, GroupSettings, Problems, TargetAddr};
-use crate::util::shell_word;
+use crate::util::{random_number, shell_word};
 use server::Server;
 
 #[cfg(not(test))]
@@ -188,7 +187,7 @@ impl Directory {
     fn create() -> Result<Directory, DemoError> {
         // The name is random, because a killed demo leaves its directory behind, and a restarted
         // container has the same process id again.
-        let random = RandomState::new().hash_one(()) >> 32;
+        let random = random_number() >> 32;
         let path = env::temp_dir().join(format!("tcpffee-demo-{random:08x}"));
         let created = DirBuilder::new().mode(0o700).create(&path);
         let failed = |error| DemoError::Directory {

@@ -1,7 +1,6 @@
 //! Queues requests until a handler thread is free.
 
 use std::collections::{HashMap, VecDeque};
-use std::hash::{BuildHasher, RandomState};
 use std::net::IpAddr;
 
 use super::client::ClientId;
@@ -92,7 +91,7 @@ impl RequestQueue {
             .filter(|(_, request)| by_address.get(&request.address).copied() == most)
             .map(|(at, _)| at)
             .collect();
-        let random = RandomState::new().hash_one(candidates.len()) as usize;
+        let random = crate::util::random_number() as usize;
         queue.remove(*candidates.get(random % candidates.len().max(1))?)
     }
 }
