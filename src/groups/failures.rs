@@ -13,7 +13,7 @@ use rustix::io::Errno;
 use super::misses::NextTry;
 use super::udp::LastTime;
 use super::{Group, Miss, Status, Target, TargetState};
-use crate::config::Protocol;
+use crate::config::{Balance, Protocol};
 use crate::net::address::Port;
 use crate::util::clock::Millis;
 
@@ -293,7 +293,7 @@ impl Group {
     /// returns the hash of the client's key.
     pub(crate) fn doubt(&self, port: Port, key: impl Fn() -> u64, now: Millis) -> Option<Doubt> {
         let state = self.targets.used(port).map(|it| &*it.state);
-        let is_due = state.and_then(|it| Some(it.misses.next_try(&key, now)? == NextTry::Now));
+        let is_due = state.and_then(|it| Some(self.next_try(it, &key, now)? == NextTry::Now));
         if let Some(failure) = self.failure_at(port).filter(|it| !it.is_due(now)) {
             let is_udp_silence = port.is_udp() && failure.error == Errno::TIMEDOUT;
             return (!is_udp_silence || is_due != Some(true)).then_some(Doubt::Failed);
@@ -321,7 +321,7 @@ impl Group {
     /// this key hash.
     pub(crate) fn pauses_tries(&self, port: Port, key: u64, now: Millis) -> bool {
         let target = self.targets.used(port);
-        target.and_then(|it| it.state.misses.next_try(|| key, now)) == Some(NextTry::AfterPause)
+        target.and_then(|it| self.next_try(&it.state, || key, now)) == Some(NextTry::AfterPause)
     }
 
     /// Clears the failures of all targets. Call this when health checks or an operator bring the
@@ -331,6 +331,17 @@ impl Group {
             self.note_success(target, now);
             target.state.misses.clear();
         }
+    }
+
+    fn next_try(
+        &self,
+        target: &TargetState,
+        key: impl FnOnce() -> u64,
+        now: Millis,
+    ) -> Option<NextTry> {
+        let service = &self.settings.service;
+        let is_kept_by_hash = !service.sticky && service.balance == Balance::Hash;
+        target.misses.next_try(key, is_kept_by_hash, now)
     }
 
     fn is_in_range(&self, port: Port) -> bool {

@@ -53,8 +53,8 @@ struct Series {
     hang_ups: Vec<Miss>,
     /// Since when the misses count against the target, or `None` if they do not.
     counts_since: Option<Millis>,
-    /// Whether the hang-ups that count include `SEVERAL` addresses within `BURST_WITHIN`.
-    has_burst: bool,
+    /// When the hang-ups that count first included `SEVERAL` addresses within `BURST_WITHIN`.
+    burst_at: Option<Millis>,
     /// The last try or miss of any client.
     tried: Try,
     /// The last try or miss of a client that was not in `misses`.
@@ -118,7 +118,9 @@ impl Misses {
             series.hang_ups.truncate(SEVERAL - 1);
             series.hang_ups.insert(0, miss);
             let oldest = series.hang_ups.get(SEVERAL - 1);
-            series.has_burst |= oldest.is_some_and(|it| miss.at <= it.at + BURST_WITHIN);
+            if oldest.is_some_and(|it| miss.at <= it.at + BURST_WITHIN) {
+                series.burst_at.get_or_insert(miss.at);
+            }
             oldest.is_some()
         })
     }
@@ -145,7 +147,7 @@ impl Misses {
         self.with_series(|series| {
             series.hang_ups.clear();
             series.counts_since = None;
-            series.has_burst = false;
+            series.burst_at = None;
         });
     }
 
@@ -212,7 +214,7 @@ impl Misses {
 
     /// Returns whether several addresses have met hang-ups in a short time, with no answer since.
     pub(super) fn has_burst(&self) -> bool {
-        self.with_series(|it| it.has_burst) == Some(true)
+        self.with_series(|it| it.burst_at.is_some()) == Some(true)
     }
 
     /// Returns the time of the latest miss of the client with this key hash.
@@ -225,21 +227,33 @@ impl Misses {
     /// After hang-ups, the pause also lasts for `SPARED_BETWEEN_TRIES` new clients. Without a burst, only
     /// that number counts, or a rush of clients after a night of robots would all stick to other servers.
     ///
+    /// With `is_kept_by_hash`, avoiding the target moves its known clients too. So hang-ups then steer
+    /// clients away only after a burst, and only for the timed pause.
+    ///
     /// Tries of missed clients do not delay other clients. Otherwise a client that is never answered
     /// could take every try, and keep a working server out for ever.
-    pub(super) fn next_try(&self, key: impl FnOnce() -> u64, now: Millis) -> Option<NextTry> {
+    pub(super) fn next_try(
+        &self,
+        key: impl FnOnce() -> u64,
+        is_kept_by_hash: bool,
+        now: Millis,
+    ) -> Option<NextTry> {
         self.with_series(|series| {
-            let (since, latest) = (series.counts_since?, series.misses.last()?.at);
+            let (hangs_up, latest) = (!series.hang_ups.is_empty(), series.misses.last()?.at);
+            let since = if hangs_up && is_kept_by_hash {
+                series.burst_at?
+            } else {
+                series.counts_since?
+            };
             let tried = match series.missed_at(key()) {
                 Some(_) => series.tried,
                 None => series.tried_by_other,
             };
             let pause = (tried.at.since(since) / 4).clamp(PAUSE_AFTER_SILENCE, FAILURE_LASTS);
             let has_paused = (tried.at + pause).min(latest + FAILURE_LASTS) <= now;
-            let hangs_up = !series.hang_ups.is_empty();
-            Some(if !has_paused && (series.has_burst || !hangs_up) {
+            Some(if !has_paused && (series.burst_at.is_some() || !hangs_up) {
                 NextTry::AfterPause
-            } else if hangs_up && tried.spared < SPARED_BETWEEN_TRIES {
+            } else if hangs_up && !is_kept_by_hash && tried.spared < SPARED_BETWEEN_TRIES {
                 NextTry::AfterClients
             } else {
                 NextTry::Now

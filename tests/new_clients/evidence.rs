@@ -88,6 +88,34 @@ fn slow_hang_ups_steer_and_warn_but_are_no_failure(mut site: Site) {
     assert!(!plan.contains("has failed"), "{plan}");
 }
 
+#[test]
+#[ignore = "needs root"]
+fn slow_hang_ups_warn_but_move_no_client_that_only_the_hash_keeps() {
+    let mut site = Site::new(&[]);
+    let [first, _second] = [0, 1].map(|it| site.server(it, &[PORT], greet));
+    site.start(&format!(
+        "ports = 5290\nsticky = false\nbalance = 'hash'\n{TWO}"
+    ));
+    let clients = Vec::from_iter((0..99).filter(|&it| site.ask(it, PORT) == "0").take(6));
+    site.wait_closed();
+    drop(first);
+    let _hanging_up = site.server(0, &[PORT], drop);
+    let ask = |clients: &[u32]| String::from_iter(clients.iter().map(|&it| site.ask(it, PORT)));
+    assert_eq!(ask(&clients[..2]), "--");
+    std::thread::sleep(Duration::from_millis(10_500));
+    assert_eq!(ask(&clients[2..3]), "-");
+    let log = &site.cluster.node(1).process().log;
+    log.wait("the warning", |it| {
+        it.contains("closes them without a byte")
+    });
+    assert!(
+        site.page("health")["warnings"]
+            .to_string()
+            .contains(HANGS_UP)
+    );
+    assert_eq!(ask(&clients[3..]), "--1", "only the burst moves a client");
+}
+
 fn cancels_of_two_clients_do_not_count(mut site: Site) {
     // Like PostgreSQL, the servers close the connection of a cancel request without a byte.
     let _servers = [0, 1].map(|it| {

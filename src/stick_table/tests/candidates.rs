@@ -18,6 +18,7 @@ use crate::stick_table::{
 use crate::util::clock::Millis;
 
 pub(super) const PORT: Port = Port::Tcp(21);
+const KEPT_BY_HASH: &str = "sticky = false\nbalance = 'hash'";
 const CHECKED: &str = "healthchecks = [{}]";
 
 /// A test configuration with groups numbered from 0. Its methods take times in seconds.
@@ -219,20 +220,22 @@ fn a_client_whose_secret_has_become_wrong_blames_its_server_only_once() {
 
 #[test]
 fn a_server_that_keeps_hanging_up_is_tried_less_and_less_often() {
-    let file = File::new("", &["", ""]);
-    let mut tries = Vec::new();
-    for second in 100..1_000 {
-        if file.sends_to_first("10.9.5.1", second) {
-            file.group(0)
-                .note_hang_up(PORT, miss(&format!("10.8.0.{}", tries.len()), second));
-            tries.push(second);
+    for service in ["", KEPT_BY_HASH] {
+        let file = File::new(service, &["", ""]);
+        let mut tries = Vec::new();
+        for second in 100..1_000 {
+            if file.sends_to_first("10.9.5.1", second) {
+                file.group(0)
+                    .note_hang_up(PORT, miss(&format!("10.8.0.{}", tries.len()), second));
+                tries.push(second);
+            }
         }
+        let pauses = Vec::from_iter(tries.windows(2).map(|it| it[1] - it[0]));
+        assert!(
+            pauses.starts_with(&[1, 1, 10, 10]) && pauses.ends_with(&[60, 60]),
+            "{pauses:?}"
+        );
     }
-    let pauses = Vec::from_iter(tries.windows(2).map(|it| it[1] - it[0]));
-    assert!(
-        pauses.starts_with(&[1, 1, 10, 10]) && pauses.ends_with(&[60, 60]),
-        "{pauses:?}"
-    );
 }
 
 #[test]
@@ -294,6 +297,27 @@ fn most_clients_of_a_quiet_service_avoid_a_server_that_hangs_up() {
             is_sent_there
         };
         assert_eq!(Vec::from_iter((1..=16).filter(fails)), [1, 2, 3, 7, 11, 15]);
+    }
+}
+
+#[test]
+fn without_sticks_only_a_burst_of_hang_ups_moves_hashed_clients_and_only_for_the_pause() {
+    for (service, is_steered) in [(KEPT_BY_HASH, false), ("balance = 'hash'", true)] {
+        let file = File::new(service, &["", ""]);
+        let hang_up = |second| {
+            file.group(0)
+                .note_hang_up(PORT, miss(&format!("10.8.0.{second}"), second))
+        };
+        let is_avoided = |second| file.candidates(&[], second) == [1];
+        assert_eq!([10, 16, 22].map(hang_up), [false, false, true]);
+        assert_eq!(file.group(0).hanging_up(at(22)).count(), 1);
+        assert_eq!(is_avoided(22), is_steered);
+        // The slow hang-ups before the burst do not lengthen the pause.
+        assert_eq!([200, 201, 202].map(hang_up), [true; 3]);
+        assert_eq!(
+            [211, 212, 300].map(is_avoided),
+            [true, is_steered, is_steered]
+        );
     }
 }
 
