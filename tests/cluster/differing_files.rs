@@ -111,3 +111,83 @@ fn a_node_uses_its_own_server_if_the_shared_one_has_other_ports() {
     await_warning(&cluster, 1, "is missing from the file of");
     assert_eq!(cluster.open(0, 1).0, 0);
 }
+
+const BACKUP: u32 = 3;
+
+/// Returns a file with one main server and a backup. Only the servers 0 to 3 run.
+fn with_backup(main: u32) -> ClusterConfig {
+    listing(&[main, BACKUP]).group_set(BACKUP, "backup", true)
+}
+
+/// Reloads node 1 with `file`, and waits until the log has that change.
+fn overwrite_on_node_1(cluster: &mut TestCluster, file: &ClusterConfig) {
+    cluster.reload(file, &[1]);
+    await_warning(cluster, 1, "is missing from this node's file");
+    await_warning(cluster, 2, "is missing from this node's file");
+}
+
+#[test]
+#[ignore = "takes long, needs root"]
+fn a_pair_sends_nobody_to_the_backup_while_its_main_server_is_overwritten() {
+    let with_witness: fn(u32) -> ClusterConfig =
+        |main| with_backup(main).peers(&[1, 2, 3]).witness(3);
+    for (nodes, file) in [(3, with_witness), (2, with_backup)] {
+        let mut cluster = TestCluster::started_with(file(0), nodes);
+        assert_eq!(cluster.group_of(0, 1), 0);
+        overwrite_on_node_1(&mut cluster, &file(1));
+        cluster.wait_status(&[1], 1, "Up");
+        assert_eq!([0, 1].map(|key| cluster.group_of(key, 1)), [1, 1]);
+        assert_eq!(cluster.group_of(2, 2), 0);
+        cluster.reload(&file(1), &[2]);
+        cluster.wait_status(&[2], 1, "Up");
+        assert_eq!([0, 1].map(|key| cluster.group_of(key, 2)), [1, 1]);
+    }
+}
+
+#[test]
+#[ignore = "takes long, needs root"]
+fn a_pair_uses_the_backup_if_the_main_server_is_overwritten_with_a_typo() {
+    for has_check in [true, false] {
+        let mut cluster = TestCluster::started_with(with_backup(0), 2);
+        assert_eq!(cluster.group_of(0, 1), 0);
+        let typo = with_backup(9).with(|it| if has_check { it.check(9, "") } else { it });
+        overwrite_on_node_1(&mut cluster, &typo);
+        assert_eq!([0, 1].map(|key| cluster.group_of(key, 1)), [BACKUP; 2]);
+        assert_eq!(cluster.group_of(2, 2), 0, "node 2 has no typo");
+    }
+}
+
+#[test]
+#[ignore = "takes long, needs root"]
+fn the_shared_backup_stands_in_with_three_proxies_with_refuse_and_for_everybody() {
+    for (peers, key, value) in [
+        (&[1, 2, 3][..], "no_quorum", "assign"),
+        (&[1, 2], "no_quorum", "refuse"),
+        (&[1, 2], "key", "everybody"),
+    ] {
+        let file = |main| with_backup(main).peers(peers).set(key, value);
+        let mut cluster = TestCluster::started_with(file(0), peers.len());
+        overwrite_on_node_1(&mut cluster, &file(1));
+        cluster.wait_status(&[2], 0, "Draining");
+        assert_eq!(
+            [1, 2].map(|node| cluster.group_of(0, node)),
+            [BACKUP; 2],
+            "{value}"
+        );
+    }
+}
+
+#[test]
+#[ignore = "takes long, needs root"]
+fn three_proxies_are_no_pair_while_one_is_absent() {
+    let file = |main| with_backup(main).peers(&[1, 2, 3]);
+    let mut cluster = TestCluster::started_with(file(2), 3);
+    cluster.wait_all_voters();
+    cluster.kill(&[3]);
+    // Node 3 soon counts as absent, because only its file still has server 2.
+    cluster.reload(&file(0), &[1, 2]);
+    cluster.wait_status(&[1, 2], 0, "Up");
+    overwrite_on_node_1(&mut cluster, &file(1));
+    cluster.wait_status(&[2], 0, "Draining");
+    assert_eq!(cluster.group_of(0, 1), BACKUP);
+}

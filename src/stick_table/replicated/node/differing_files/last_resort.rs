@@ -26,6 +26,10 @@ impl<'a> LastResort<'a> {
     /// Returns whether `group` is out only because other nodes lack it, and no shared group would
     /// take its new clients. A shared group does not count if it is reserved for other clients, or has
     /// only other ports.
+    ///
+    /// With two proxies, a shared group of a worse backup rank does not count either, because clients
+    /// would stay there. With more proxies it counts: their clients usually visit several nodes, and
+    /// would alternate between the nodes' own groups.
     pub fn includes(&mut self, group: &Group) -> bool {
         let (agreed, id) = (self.agreed, group.stick_id);
         if agreed.takes_new(id) || !agreed.is_missing(id) || agreed.is_kept_out(id) {
@@ -42,6 +46,8 @@ impl<'a> LastResort<'a> {
                 .filter(|it| agreed.takes_new(it.stick_id));
             shared.collect()
         });
+        // `members` includes absent proxies, but no witnesses.
+        let accepts_any_rank = agreed.members.len() > 2;
         let stands_in = |shared: &&Group| {
             let clients = &shared.settings.clients;
             let has_port_of = |a: &Group, b: &Group| {
@@ -51,6 +57,7 @@ impl<'a> LastResort<'a> {
             };
             (*clients == group.settings.clients
                 || (clients.is_empty() && !group.settings.service.strict_clients))
+                && (accepts_any_rank || shared.backup_rank() <= group.backup_rank())
                 && (has_port_of(shared, group) || has_port_of(group, shared))
         };
         !served.iter().any(stands_in) && !mutated!(UsesOnlySharedGroups)

@@ -7,7 +7,7 @@
 //! | situation | rule | file |
 //! | --- | --- | --- |
 //! | this node lacks a client's group | the client gets another group here | `clients.rs` |
-//! | no shared group takes new clients | this node uses its own groups | `last_resort.rs` |
+//! | no shared group takes new clients, or in a pair only a backup does | this node uses its own groups | `last_resort.rs` |
 //! | a missing group fails its checks | the nodes that have the group act on their vote | `verdicts.rs` |
 //!
 //! The first two rules need `no_quorum = "assign"`, and leave out `key = "everybody"`. They act only
