@@ -28,6 +28,40 @@ fn an_update_adds_the_link_and_needs_no_restart() {
 
 #[test]
 #[ignore = "needs the package and a bare Debian"]
+fn an_update_hands_over_if_a_drop_in_names_another_user() {
+    let machine = Machine::installed();
+    machine.write(
+        "/etc/systemd/system/tcpffee.service.d/user.conf",
+        "[Service]\nUser=balancer\nGroup=balancer\n",
+    );
+    machine.ok(
+        "adduser --system --group balancer && systemctl daemon-reload && systemctl restart tcpffee",
+    );
+    let _servers = machine.servers();
+    let (pid, stream) = (machine.service_pid(), machine.connect(5280));
+    machine.ok("rm /run/tcpffee.pid");
+    let output = machine.install(&deb::package());
+    assert_eq!(
+        machine.ok("stat -c %U:%G /run/tcpffee"),
+        "balancer:balancer\n"
+    );
+    assert_ne!(machine.service_pid(), pid, "{output}");
+    machine.reload_by_signal();
+    client::exchange(&stream, b"no cut").unwrap();
+}
+
+#[test]
+#[ignore = "needs the package and a bare Debian"]
+fn an_installation_creates_a_missing_folder_without_the_unit() {
+    let machine = Machine::installed();
+    machine.ok("systemctl disable --now tcpffee && test ! -e /run/tcpffee");
+    machine.install(&deb::package());
+    assert_eq!(machine.service("ActiveState"), "inactive");
+    assert_eq!(machine.ok("stat -c '%U %a' /run/tcpffee"), "tcpffee 755\n");
+}
+
+#[test]
+#[ignore = "needs the package and a bare Debian"]
 fn a_run_by_hand_writes_nothing_through_the_link_and_the_unit_restores_it() {
     let machine = Machine::installed();
     for (signal, has_folder) in [("TERM", false), ("KILL", true)] {
