@@ -11,12 +11,13 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
+use rustix::io::Errno;
 use rustix::net::{SocketFlags, SocketType};
 
 use crate::config::{ProcessSettings, ServiceSettings, common_prefix};
 use crate::net::address::family;
 use crate::net::fault::{Fault, is_link_local, route_socket};
-use crate::net::sys;
+use crate::net::{rtnetlink, sys};
 use crate::util::locks::Lock;
 use crate::util::split_mix::mix;
 
@@ -216,6 +217,19 @@ fn affinity(client: IpAddr, source: IpAddr) -> u64 {
 pub fn bind(socket: impl AsFd, source: IpAddr) -> Result<(), Fault> {
     sys::bind_without_port(socket, SocketAddr::new(source, 0))
         .map_err(|error| Fault::Source(source, error))
+}
+
+/// Binds a socket as [`bind`] does, but also fails if only `ip_nonlocal_bind` allows the source address.
+/// A server's answers to such an address would go to another host.
+pub(crate) fn bind_if_held(socket: impl AsFd, source: IpAddr) -> Result<(), Fault> {
+    bind(socket, source)?;
+    // Look at the interfaces too, because the route look-up misses an address in a VRF.
+    if rtnetlink::has_local_route(source) == Ok(false)
+        && sys::interface_addresses().is_ok_and(|own| !own.contains(&source))
+    {
+        return Err(Fault::Source(source, Errno::ADDRNOTAVAIL));
+    }
+    Ok(())
 }
 
 /// A short-lived cache of the targets for which no source address had a free local port. It avoids

@@ -9,4 +9,5 @@ pub(crate) mod movable_source; // which of `movable_addresses` a connection come
 pub(crate) mod neighbours; // hosts on the local networks that do not answer ARP
 pub mod proxy_protocol; // PROXY protocol headers
 pub mod resolve; // looks up host names in the background
+mod rtnetlink; // asks the kernel about its routes and neighbours
 pub mod sys; // system calls that no safe wrapper offers

@@ -4,27 +4,19 @@
 use std::net::IpAddr;
 
 use rustix::io::Errno;
-use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType};
+use rustix::net::RecvFlags;
 
-/// Size of `struct nlmsghdr`, the header of each netlink message.
-const HEADER_BYTES: usize = 16;
+use super::rtnetlink::{HEADER_BYTES, request, short_at};
+
 /// Size of `struct ndmsg`, which follows the netlink header.
 const NEIGHBOUR_BYTES: usize = 12;
 /// Size of the netlink receive buffer. The kernel returns at most this many bytes per read.
 const BUFFER_BYTES: usize = 32 * 1024;
 
 /// Returns the IP addresses whose ARP or neighbour discovery is still in progress or has failed.
-/// Never blocks, because the kernel produces its reply during each read.
+/// Never blocks.
 pub fn unresolved() -> Result<Vec<IpAddr>, Errno> {
-    let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
-    let socket = rustix::net::socket_with(AddressFamily::NETLINK, SocketType::RAW, flags, None)?;
-    let mut request = [0; HEADER_BYTES + NEIGHBOUR_BYTES];
-    let length = request.len() as u32;
-    request[..4].copy_from_slice(&length.to_ne_bytes());
-    request[4..6].copy_from_slice(&libc::RTM_GETNEIGH.to_ne_bytes());
-    let dump = (libc::NLM_F_REQUEST | libc::NLM_F_DUMP) as u16;
-    request[6..8].copy_from_slice(&dump.to_ne_bytes());
-    rustix::net::send(&socket, &request, SendFlags::empty())?;
+    let socket = request(libc::RTM_GETNEIGH, libc::NLM_F_DUMP, &[0; NEIGHBOUR_BYTES])?;
     let (mut found, mut buffer) = (Vec::new(), vec![0; BUFFER_BYTES]);
     loop {
         let (length, _) = rustix::net::recv(&socket, &mut buffer[..], RecvFlags::empty())?;
@@ -60,8 +52,4 @@ fn records(mut bytes: &[u8], length: fn(&[u8]) -> Option<usize>) -> impl Iterato
             .unwrap_or_default();
         Some(record)
     })
-}
-
-fn short_at(bytes: &[u8], at: usize) -> Option<u16> {
-    Some(u16::from_ne_bytes(*bytes.get(at..)?.first_chunk()?))
 }

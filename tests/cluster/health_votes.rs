@@ -17,7 +17,11 @@ fn check(action: &str) -> String {
 }
 
 /// The verdict on a group's check, as one node has it, and the sorted votes that count.
-fn votes(cluster: &TestCluster, node: usize, group: u32) -> Option<(String, Vec<String>)> {
+pub(super) fn votes(
+    cluster: &TestCluster,
+    node: usize,
+    group: u32,
+) -> Option<(String, Vec<String>)> {
     let (_, checks) = api::get(cluster.network.node(node), node, "/api/v1/healthchecks")?;
     let mut checks = checks.as_array()?.iter();
     let check = checks.find(|check| check["group"] == group)?;

@@ -45,3 +45,4 @@ mod slow_start;
 mod udp;
 mod udp_failover;
 mod upgrades;
+mod virtual_source;

@@ -125,6 +125,43 @@ fn a_check_whose_source_address_is_gone_is_skipped_and_the_status_stays() {
 
 #[test]
 #[ignore = "needs root"]
+fn with_ip_nonlocal_bind_a_check_runs_only_while_its_source_address_is_local() {
+    for (family, source, server) in [
+        ("ipv4", "192.0.2.7", "192.0.2.1"),
+        ("ipv6", "2001:db8::7", "2001:db8::1"),
+    ] {
+        netns::in_new_namespace(|| {
+            netns::sysctl(&format!("net.{family}.ip_nonlocal_bind"), "1");
+            netns::ip(&format!("address add {server} dev lo")).unwrap();
+            let server = SocketAddr::new(server.parse().unwrap(), PORT);
+            let (block, _server) = (
+                AddressBlock::claim(),
+                Backend::echo("g0", server.ip(), &[PORT]),
+            );
+            let settings = Settings::new(&block)
+                .ports(&[PORT])
+                .set("bind_source", source)
+                .group_ports(0, &[(PORT, server.to_string())])
+                .check(0, QUICK);
+            let proxy = Proxy::start(&settings);
+            let why = format!("bind_source: this host does not hold {source}");
+            for command in ["address add", "route add local"] {
+                eventually("the check is skipped", || {
+                    let check = last_check(&proxy);
+                    check["last_result"] == "not_run" && check["last_error"] == why
+                });
+                let command = format!("{command} {source} dev lo");
+                netns::ip(&command).unwrap();
+                eventually(&command, || last_check(&proxy)["last_result"] == "passed");
+                netns::ip(&command.replace(" add ", " del ")).unwrap();
+            }
+            assert!(changes(&proxy, 0).is_empty(), "{:?}", status_log(&proxy, 0));
+        });
+    }
+}
+
+#[test]
+#[ignore = "needs root"]
 fn a_check_without_a_local_port_is_skipped_and_the_status_stays() {
     netns::in_new_namespace(|| {
         netns::sysctl("net.ipv4.ip_local_port_range", "40000 40003");

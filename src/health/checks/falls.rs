@@ -87,6 +87,13 @@ impl CheckedTarget {
                 };
             }
             Outcome::NotRun(NotRun::Paused(_) | NotRun::IcmpLimit | NotRun::OwnListener) => {}
+            // Forget the earlier runs, because the source address may stay away for months.
+            Outcome::NotRun(why @ NotRun::NotHere(_)) => {
+                *last = LastRuns {
+                    not_started: Some(why.clone()),
+                    ..LastRuns::default()
+                };
+            }
             Outcome::NotRun(why) => last.not_started = Some(why.clone()),
         }
     }
@@ -116,8 +123,13 @@ impl CheckedTarget {
 impl Check {
     /// Returns whether the check's program could not be started in the last run of every target.
     pub(super) fn lacks_program(&self) -> bool {
+        self.starts_no_run(|why| matches!(why, NotRun::Command(_)))
+    }
+
+    /// Returns whether the last run of every target could not start, for a reason that `is_reason` accepts.
+    pub(super) fn starts_no_run(&self, is_reason: fn(&NotRun) -> bool) -> bool {
         let mut reasons = self.targets.iter().map(CheckedTarget::not_started);
-        !self.targets.is_empty() && reasons.all(|it| matches!(it, Some(NotRun::Command(_))))
+        !self.targets.is_empty() && reasons.all(|it| it.is_some_and(is_reason))
     }
 
     /// Returns whether the verdict and the last runs on this node all find the server working. A

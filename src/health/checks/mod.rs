@@ -14,6 +14,7 @@
 mod falls; // finds failed checks with `rise = "manual"`, and servers that are dead
 mod first_results; // tracks whether a server has passed its first check
 mod handover; // passes the checks' state to the new process at an upgrade
+mod missing_source; // follows the vote while this host lacks its `bind_source` address
 mod one_pass; // brings a group back after one pass, while its service has no working group
 mod reload; // builds the checks of a new configuration, keeping existing states
 mod shared; // the locks through which threads share the checks
@@ -232,6 +233,7 @@ impl Checks {
         target.history.note(outcome, took, now);
         target.note_run(outcome, now - took, now);
         if matches!(outcome, Outcome::NotRun(_)) {
+            self.is_unsaved |= group.adopt_verdicts(self.source);
             return None;
         }
         // Leave a zero duration out of the histogram: it means that nothing was sent, because the
@@ -284,13 +286,13 @@ impl Checks {
         Some(change)
     }
 
-    /// Returns the state of every check according to this node's own results. A check whose program
-    /// cannot be started here is left out, so that its old state does not outvote other nodes.
+    /// Returns the state of every check according to this node's own results. A check that lacks its
+    /// program or its source address is left out, so that its old state does not outvote other nodes.
     pub fn states(&self) -> BTreeMap<CheckKey, CheckState> {
         let groups = self.groups.iter();
         let checks = groups.flat_map(|(&id, group)| group.checks.iter().map(move |it| (id, it)));
         let mut states = BTreeMap::new();
-        for (group, check) in checks.filter(|(_, check)| !check.lacks_program()) {
+        for (group, check) in checks.filter(|(_, it)| !it.lacks_program() && !it.lacks_source()) {
             let key = self.cluster_ids.key(group, check);
             if check.former_id.is_some() {
                 // Make the vote under the new id start from the present verdict.

@@ -525,13 +525,23 @@ impl Manual {
         Manual(Running::start(&config), Millis(1_000))
     }
 
+    /// Lets the other nodes decide the verdict of group 1.
+    fn vote(&mut self, verdict: CheckState) {
+        let checks = &mut self.0.checks;
+        checks.groups.get_mut(&GroupId(1)).unwrap().checks[0].verdict = verdict;
+        checks.follow(Source::Votes(Millis(0)), &VoteState::default());
+    }
+
     /// Records the space-separated `results`, in which `1+` is a pass of group 1 and `2-` is a
-    /// failure of group 2. Returns the groups that must now stay out until `tcpffee enable`.
+    /// failure of group 2. In the run `1?`, this host lacks its source address.
+    ///
+    /// Returns the groups that must now stay out until `tcpffee enable`.
     fn play(&mut self, results: &str) -> Vec<u32> {
         for result in results.split(' ').map(str::as_bytes) {
             let key = self.0.keys((result[0] - b'0').into())[0];
             let outcome = match result[1] {
                 b'+' => Outcome::Passed,
+                b'?' => Outcome::NotRun(NotRun::NotHere([192, 0, 2, 9].into())),
                 _ => Outcome::Failed(Failure::Refused),
             };
             self.1 = self.1 + Duration::from_secs(1);
@@ -663,4 +673,28 @@ fn a_lone_node_holds_no_server_that_returns_a_little_later_than_another() {
         manual.play("1+ 2+ 1- 2- 1- 2-");
         assert_eq!(manual.play(results), held, "{results}");
     }
+}
+
+#[test]
+fn a_state_that_is_taken_from_the_vote_causes_no_hold() {
+    for (before, after) in [("1+ 1?", "1+"), ("1+ 1- 1?", "1+"), ("1?", "1-")] {
+        let mut manual = Manual::start();
+        manual.vote(CheckState::Passing);
+        manual.play(before);
+        manual.vote(CheckState::Failing);
+        let checks = &manual.0.checks;
+        assert_eq!(checks.checks_of(GroupId(1))[0].state(), CheckState::Failing);
+        assert_eq!(checks.states().len(), 1, "only group 2 has a vote");
+        assert!(manual.play(after).is_empty(), "{before}");
+        assert_eq!(manual.0.checks.states().len(), 2);
+    }
+}
+
+#[test]
+fn a_hold_stays_due_if_the_vote_passes_while_the_source_address_is_away() {
+    let mut manual = Manual::start();
+    assert_eq!(manual.play("1+ 1- 1?"), [1]);
+    manual.vote(CheckState::Passing);
+    assert_eq!(manual.play("1? 1+"), [1]);
+    assert_eq!(manual.0.status(1), Status::Draining);
 }

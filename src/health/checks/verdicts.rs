@@ -58,6 +58,7 @@ impl Checks {
                 has_news |=
                     std::mem::replace(&mut check.votes, summary.unwrap_or_default()) != check.votes;
             }
+            self.is_unsaved |= group.adopt_verdicts(source);
             if has_news {
                 group.update_status();
             }
@@ -104,6 +105,7 @@ impl Checks {
             group.checks.iter().any(|check| {
                 check.definition.fall_action == FallAction::Disabled
                     && check.state() == CheckState::Passing
+                    && !check.lacks_source()
                     && votes.verdict(self.cluster_ids.key(id, check)) == Some(CheckState::Failing)
             })
         })

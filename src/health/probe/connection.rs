@@ -223,7 +223,7 @@ pub(super) fn begin_connect(
         sys::report_icmp_errors(&socket, address.is_ipv6());
     }
     if let Some(source) = source {
-        bind_source::bind(&socket, source)?;
+        bind_source::bind_if_held(&socket, source)?;
     }
     let begun = rustix::net::connect(&socket, &address);
     if protocol == Protocol::Tcp {
