@@ -48,6 +48,7 @@ pub(super) struct PlannedGroup {
     pub stick_id: StickId,
     /// The status that the checks give the group, shared with the proxy.
     pub status: Arc<SharedStatus>,
+    pub is_discovered: bool,
     /// Whether the group was created by `discover`, and DNS no longer returns its address. If so,
     /// the group is drained as if a check had failed.
     pub has_left: bool,
@@ -147,6 +148,7 @@ fn planned(group: &GroupSettings) -> PlannedGroup {
     PlannedGroup {
         stick_id: StickId::same_as(group.id),
         handle: group.handle(),
+        is_discovered: group.discovered_ip().is_some(),
         has_left: group.has_left(),
         status: Arc::new(SharedStatus::up()),
         checks,

@@ -382,9 +382,14 @@ impl Scheduler {
             Outcome::NotRun(NotRun::IcmpLimit) => {}
             Outcome::NotRun(NotRun::OwnListener) => {
                 if let Some(left_out) = OWN_LISTENER.admit(self.clock.now()) {
+                    let hint = if self.checks.read().is_discovered(key) {
+                        "this host has an address that discover has found"
+                    } else {
+                        "correct the group's portmap"
+                    };
                     log::warn!(
                         "{} is never checked: that is a listener of this load balancer itself; \
-                         correct the group's portmap{left_out}",
+                         {hint}{left_out}",
                         self.title(key)
                     );
                 }

@@ -61,7 +61,7 @@ pub(crate) trait Process {
     fn listing(&self, host: &str) -> Option<Vec<IpAddr>>;
 
     /// Returns whether a discovered group, whose address has left DNS, has recently failed a health
-    /// check or a client's connect.
+    /// check or a client's connect, or leads only to this proxy's own listeners.
     fn has_failed(&self, group: &Group) -> bool;
     fn now(&self) -> Millis;
 }

@@ -72,6 +72,11 @@ impl Process for RunningProcess<'_> {
     }
 
     fn has_failed(&self, group: &Group) -> bool {
+        // Count the server as failed if this host has taken over its address, as after a restart of
+        // Docker. No check or connect would show that, because own listeners get neither.
+        if group.targets.firsts().all(|(_, it)| it.is_own_listener()) {
+            return true;
+        }
         group.settings.watch_check().is_some_and(|it| {
             // Count a client's recent failed connect as a failure too, because the server's outage
             // may have ended before its address left DNS.

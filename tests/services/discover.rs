@@ -7,7 +7,7 @@ use super::name_server::{Manner, NameServer};
 use super::{Scene, distinct};
 use crate::support::host::Host;
 use crate::support::wait::eventually_within;
-use crate::support::{HostNames, cannot_run, client, eventually};
+use crate::support::{Backend, HostNames, cannot_run, client, eventually};
 
 const FILE: &str = "expiration = '1s'\nservices.app = { ports = 5281, discover = 'app.test:5280' }";
 
@@ -134,6 +134,58 @@ fn after_30_s_only_clients_with_a_connection_go_to_an_address_that_has_left() {
         scene.close(open);
         assert_eq!(servers(&scene), ["b", "b"]);
         assert_eq!(scene.restart(LONG_STICKS).ask(2, 5280), "b");
+    });
+}
+
+/// Gives client 0 the server "a". Then the proxy restarts, and takes the `taken` ports of that server's
+/// address, while the server keeps the `kept` ports. The name now lists only "b".
+fn restart_at_a_servers_address(
+    names: &HostNames,
+    taken: &[u16],
+    kept: &[u16],
+) -> (Scene, Backend) {
+    let file =
+        "expiration = '1h'\nports = [5280, 5281]\ndiscover = 'app.test'\nhealthchecks = [{}]";
+    let mut scene = Scene::start(file);
+    let [a, b] = [0, 1].map(|it| scene.block.backend(it));
+    list(names, [a]);
+    eventually("the server is found", || count(&scene, "Up") == 1);
+    assert_eq!(scene.ask(0, 5280), "a");
+    assert_eq!(scene.proxy.stop(), 0);
+    scene.stop_server("a");
+    let server = Backend::echo("a", a, kept);
+    list(names, [b]);
+    let file = format!(
+        "{file}\nservices.other = {{ bind_addr = '$a', ports = {taken:?}, servers = ['$c'] }}"
+    );
+    scene.proxy = scene
+        .proxy
+        .start_again(&super::settings(&scene.block, &file));
+    eventually("the address has left", || count(&scene, "Draining") == 1);
+    (scene, server)
+}
+
+#[test]
+#[ignore = "takes long, needs root"]
+fn clients_leave_a_departed_address_at_which_the_proxy_now_listens() {
+    on_a_host(|names| {
+        let (scene, _) = restart_at_a_servers_address(&names, &[5280, 5281], &[]);
+        eventually_within(SOON, "the client has moved", || {
+            client::ask(scene.block.client(0), scene.block.listener(5280)).is_ok_and(|it| it == "b")
+        });
+        let log = &scene.proxy.log;
+        log.wait("the warning", |it| it.contains("is never checked"));
+        assert!(!log.text().contains("portmap"), "{}", log.text());
+    });
+}
+
+#[test]
+#[ignore = "takes long, needs root"]
+fn a_departed_server_keeps_its_grace_if_the_proxy_has_only_one_of_its_ports() {
+    on_a_host(|names| {
+        let (scene, _server) = restart_at_a_servers_address(&names, &[5280], &[5281]);
+        std::thread::sleep(SOON);
+        assert_eq!([0, 1].map(|it| scene.ask(it, 5281)), ["a", "b"]);
     });
 }
 

@@ -74,7 +74,7 @@ pub(crate) struct DiscoveryInputs<'a> {
     pub of_others: BTreeMap<Server, bool>,
     /// Returns whether a discovered server has, or may have, sticks or connections.
     pub is_in_use: &'a dyn Fn(Server) -> bool,
-    /// Returns whether the last health check of a discovered server has failed.
+    /// Returns whether a discovered server has just failed, or this proxy now listens in its place.
     pub has_failed: &'a dyn Fn(Server) -> bool,
     pub now: Millis,
 }

@@ -112,6 +112,7 @@ struct Position {
 struct CheckedGroup {
     /// The group's id in the stick table. It stays the same when a reload renumbers the group.
     stick_id: StickId,
+    is_discovered: bool,
     has_left: bool,
     handle: String,
     status: Arc<SharedStatus>,
@@ -366,6 +367,15 @@ impl Checks {
     /// Returns a group's number or name, as shown in messages.
     pub fn handle_of(&self, group: GroupId) -> &str {
         self.groups.get(&group).map_or("", |it| &it.handle)
+    }
+
+    /// Returns whether the target with this key belongs to a group that `discover` has created.
+    pub fn is_discovered(&self, key: TargetKey) -> bool {
+        let group = self
+            .positions
+            .get(&key)
+            .and_then(|it| self.groups.get(&it.group));
+        group.is_some_and(|it| it.is_discovered)
     }
 
     /// Returns the target with this key, together with its group and the definition of its check.

@@ -42,6 +42,7 @@ impl Checks {
             });
             let group = CheckedGroup {
                 stick_id: planned.stick_id,
+                is_discovered: planned.is_discovered,
                 has_left: planned.has_left,
                 handle: planned.handle.clone(),
                 status: Arc::clone(&planned.status),
