@@ -24,6 +24,7 @@ services:
 
   web:
     image: docker.io/library/nginx:stable
+    restart: unless-stopped
     deploy:
       replicas: 3
 

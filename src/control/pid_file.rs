@@ -20,7 +20,8 @@ use crate::config::pid_link;
 /// briefly.
 const LOCK_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The permissions of the PID file. Only the process's user and group may read it.
+/// The permissions of the PID file. Only the process's user and group may read it, because any reader
+/// could lock a leftover file, and so prevent the next start.
 const MODE: u32 = 0o640;
 
 /// The maximum size of a file whose content is accepted as a PID.

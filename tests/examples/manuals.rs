@@ -11,6 +11,7 @@ fn machine() -> Machine {
     for program in ["systemctl", "journalctl"] {
         machine.stand_in(program, "");
     }
+    machine.stand_in("sudo", "\"$@\""); // the test runs as root
     // The servers that an example starts in the background end with the test's process.
     let python = format!(
         "/usr/bin/python3 \"$@\" & tail --pid={} -f /dev/null; kill $!",

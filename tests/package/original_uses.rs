@@ -20,7 +20,7 @@ fn example() -> String {
 fn look_up_signal_and_curl(machine: &Machine) {
     let curl = |path: &str| machine.ok(&format!("curl -fsS http://127.0.0.1:2340{path}"));
     let page = machine.ok("man tcpffee");
-    assert!(page.contains("kill -USR1 $(cat /run/tcpffee.pid)"));
+    assert!(page.contains("sudo kill -USR1 $(sudo cat /run/tcpffee.pid)"));
     let stream = machine.connect(5280);
     for (path, part) in [
         ("/api/v1/", "\"version\""),
