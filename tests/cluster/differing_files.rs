@@ -129,10 +129,13 @@ fn overwrite_on_node_1(cluster: &mut TestCluster, file: &ClusterConfig) {
 #[test]
 #[ignore = "takes long, needs root"]
 fn a_pair_sends_nobody_to_the_backup_while_its_main_server_is_overwritten() {
-    let with_witness: fn(u32) -> ClusterConfig =
-        |main| with_backup(main).peers(&[1, 2, 3]).witness(3);
-    for (nodes, file) in [(3, with_witness), (2, with_backup)] {
-        let mut cluster = TestCluster::started_with(file(0), nodes);
+    for peers in [&[1, 2][..], &[1, 2, 3]] {
+        let file = |main| with_backup(main).peers(peers).witness(3);
+        let mut cluster = TestCluster::new(peers.len(), 4, file(0));
+        if peers.contains(&3) {
+            cluster.node_mut(3).launch(&file(0));
+        }
+        cluster.start(&[1, 2]);
         assert_eq!(cluster.group_of(0, 1), 0);
         overwrite_on_node_1(&mut cluster, &file(1));
         cluster.wait_status(&[1], 1, "Up");
