@@ -397,8 +397,7 @@ impl Scheduler {
             Outcome::NotRun(why) => {
                 if let Some(left_out) = NOT_RUN.admit(self.clock.now()) {
                     log::error!(
-                        "{} could not be run by this host: {why}; the group keeps its \
-                         status{left_out}",
+                        "{} could not be run by this host: {why}; the run does not count{left_out}",
                         self.title(key)
                     );
                 }

@@ -191,6 +191,15 @@ impl SourceAddresses {
         all.peek().is_some() && all.all(|&source| is_gone(source))
     }
 
+    /// Returns the first source address for `target`, if this host holds none of the sources for that target.
+    pub(crate) fn missing_towards(&self, target: SocketAddr) -> Option<IpAddr> {
+        let sources = self.towards(target);
+        sources
+            .first()
+            .copied()
+            .filter(|_| !sources.iter().any(|&it| is_held(it)))
+    }
+
     /// Returns `true` if source addresses are configured but none has the IP family of this target.
     pub fn leave_out(&self, target: SocketAddr) -> bool {
         self.towards(target).is_empty() && !(self.v4.is_empty() && self.v6.is_empty())
@@ -223,13 +232,17 @@ pub fn bind(socket: impl AsFd, source: IpAddr) -> Result<(), Fault> {
 /// A server's answers to such an address would go to another host.
 pub(crate) fn bind_if_held(socket: impl AsFd, source: IpAddr) -> Result<(), Fault> {
     bind(socket, source)?;
-    // Look at the interfaces too, because the route look-up misses an address in a VRF.
-    if rtnetlink::has_local_route(source) == Ok(false)
-        && sys::interface_addresses().is_ok_and(|own| !own.contains(&source))
-    {
+    if !is_held(source) {
         return Err(Fault::Source(source, Errno::ADDRNOTAVAIL));
     }
     Ok(())
+}
+
+/// Returns whether packets for `address` reach this host. Returns `true` if the kernel cannot be asked.
+fn is_held(address: IpAddr) -> bool {
+    // Look at the interfaces too, because the route look-up misses an address in a VRF.
+    rtnetlink::has_local_route(address).unwrap_or(true)
+        || sys::interface_addresses().map_or(true, |own| own.contains(&address))
 }
 
 /// A short-lived cache of the targets for which no source address had a free local port. It avoids
@@ -304,7 +317,7 @@ pub(crate) fn source_besides(avoided: &[IpAddr], target: SocketAddr) -> Option<I
         .min_by_key(|&it| Reverse(common_prefix(chosen, it)))
 }
 
-/// Returns `true` if the address is not assigned to this host.
+/// Returns `true` if the address is not assigned to this host, and `ip_nonlocal_bind` is off.
 pub(crate) fn is_gone(address: IpAddr) -> bool {
     try_bind(address).is_err_and(|error| error.kind() == io::ErrorKind::AddrNotAvailable)
 }

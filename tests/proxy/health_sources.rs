@@ -125,6 +125,30 @@ fn a_check_whose_source_address_is_gone_is_skipped_and_the_status_stays() {
 
 #[test]
 #[ignore = "needs root"]
+fn a_failure_does_not_count_if_the_source_address_has_left_during_the_run() {
+    for (leaves, result) in [(true, "not_run"), (false, "failed")] {
+        netns::in_new_namespace(|| {
+            netns::ip("address add 192.0.2.7/32 dev lo").unwrap();
+            let block = AddressBlock::claim();
+            let _server = Backend::start("g0", block.backend(0), &[PORT], move |conn| {
+                if client::read_line(&conn.stream).is_ok() && leaves {
+                    netns::ip("address del 192.0.2.7/32 dev lo").unwrap();
+                }
+            });
+            let settings = Settings::new(&block)
+                .ports(&[PORT])
+                .set("bind_source", "192.0.2.7")
+                .group(0, block.backend(0))
+                .check(0, "http_target = '/'\ninterval = 5\ntimeout = 5");
+            let proxy = Proxy::start(&settings);
+            eventually(result, || last_check(&proxy)["last_result"] == result);
+            assert_eq!(last_check(&proxy)["failed"] == 0, leaves);
+        });
+    }
+}
+
+#[test]
+#[ignore = "needs root"]
 fn with_ip_nonlocal_bind_a_check_runs_only_while_its_source_address_is_local() {
     for (family, source, server) in [
         ("ipv4", "192.0.2.7", "192.0.2.1"),

@@ -406,6 +406,14 @@ impl Probe {
                 (Err(outcome @ Outcome::NotRun(_)), ..) => return outcome.into(),
                 (Err(outcome), ..) => (outcome.into(), false),
             };
+            // Discard a failure if the source address has left during the run, because the server's
+            // answer then goes to another host.
+            if let (Outcome::Failed(_), &Endpoint::Ip(address)) = (&finding.outcome, endpoint)
+                && let Some(source) = sources.missing_towards(address)
+            {
+                not_run = NotRun::NotHere(source);
+                continue;
+            }
             if is_accepted {
                 // Steer UDP sessions away from the addresses that did not respond. A TCP client
                 // would detect such an address by itself, but a UDP session cannot.
