@@ -381,8 +381,11 @@ impl Scheduler {
             Outcome::NotRun(NotRun::Paused(_)) => self.timetable.hurry(key, Instant::now()),
             Outcome::NotRun(NotRun::IcmpLimit) => {}
             Outcome::NotRun(NotRun::OwnListener) => {
+                let Some(is_discovered) = self.checks.read().is_discovered(key) else {
+                    return;
+                };
                 if let Some(left_out) = OWN_LISTENER.admit(self.clock.now()) {
-                    let hint = if self.checks.read().is_discovered(key) {
+                    let hint = if is_discovered {
                         "this host has an address that discover has found"
                     } else {
                         "correct the group's portmap"

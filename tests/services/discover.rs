@@ -173,9 +173,8 @@ fn clients_leave_a_departed_address_at_which_the_proxy_now_listens() {
         eventually_within(SOON, "the client has moved", || {
             client::ask(scene.block.client(0), scene.block.listener(5280)).is_ok_and(|it| it == "b")
         });
-        let log = &scene.proxy.log;
-        log.wait("the warning", |it| it.contains("is never checked"));
-        assert!(!log.text().contains("portmap"), "{}", log.text());
+        let log = scene.proxy.log.text();
+        assert!(!log.contains("portmap"), "{log}");
     });
 }
 
@@ -186,6 +185,9 @@ fn a_departed_server_keeps_its_grace_if_the_proxy_has_only_one_of_its_ports() {
         let (scene, _server) = restart_at_a_servers_address(&names, &[5280], &[5281]);
         std::thread::sleep(SOON);
         assert_eq!([0, 1].map(|it| scene.ask(it, 5281)), ["a", "b"]);
+        let log = &scene.proxy.log;
+        log.wait("the warning", |it| it.contains("is never checked"));
+        assert!(!log.text().contains("portmap"), "{}", log.text());
     });
 }
 

@@ -369,13 +369,14 @@ impl Checks {
         self.groups.get(&group).map_or("", |it| &it.handle)
     }
 
-    /// Returns whether the target with this key belongs to a group that `discover` has created.
-    pub fn is_discovered(&self, key: TargetKey) -> bool {
-        let group = self
-            .positions
-            .get(&key)
-            .and_then(|it| self.groups.get(&it.group));
-        group.is_some_and(|it| it.is_discovered)
+    /// Returns whether the target with this key belongs to a group that `discover` has created, or
+    /// `None` if the target is no longer checked.
+    pub fn is_discovered(&self, key: TargetKey) -> Option<bool> {
+        Some(
+            self.groups
+                .get(&self.positions.get(&key)?.group)?
+                .is_discovered,
+        )
     }
 
     /// Returns the target with this key, together with its group and the definition of its check.
