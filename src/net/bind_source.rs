@@ -16,6 +16,7 @@ use rustix::net::{SocketFlags, SocketType};
 
 use crate::config::{ProcessSettings, ServiceSettings, common_prefix};
 use crate::net::address::family;
+use crate::net::address_changes::RemovalWatch;
 use crate::net::fault::{Fault, is_link_local, route_socket};
 use crate::net::{rtnetlink, sys};
 use crate::util::locks::Lock;
@@ -191,18 +192,35 @@ impl SourceAddresses {
         all.peek().is_some() && all.all(|&source| is_gone(source))
     }
 
-    /// Returns the first source address for `target`, if this host holds none of the sources for that target.
-    pub(crate) fn missing_towards(&self, target: SocketAddr) -> Option<IpAddr> {
+    /// Starts to watch the source addresses for `target`. Returns `None` if the target has none.
+    pub(crate) fn watch(&self, target: SocketAddr) -> Option<SourceWatch<'_>> {
         let sources = self.towards(target);
-        sources
-            .first()
-            .copied()
-            .filter(|_| !sources.iter().any(|&it| is_held(it)))
+        (!sources.is_empty()).then(|| SourceWatch {
+            sources,
+            removals: RemovalWatch::begin(),
+        })
     }
 
     /// Returns `true` if source addresses are configured but none has the IP family of this target.
     pub fn leave_out(&self, target: SocketAddr) -> bool {
         self.towards(target).is_empty() && !(self.v4.is_empty() && self.v6.is_empty())
+    }
+}
+
+/// Detects that a source address leaves this host while a health check runs.
+pub(crate) struct SourceWatch<'a> {
+    sources: &'a [IpAddr],
+    removals: RemovalWatch,
+}
+
+impl SourceWatch<'_> {
+    /// Returns a source address that has left this host since the watch began, even if it is back.
+    pub(crate) fn lost_source(self) -> Option<IpAddr> {
+        let SourceWatch { sources, removals } = self;
+        let removed = removals.removed_among(sources);
+        // Ask for the routes too, because a source from a `local` route leaves without a notification.
+        let holds_none = || !sources.iter().any(|&it| is_held(it));
+        removed.or_else(|| sources.first().copied().filter(|_| holds_none()))
     }
 }
 

@@ -1,6 +1,7 @@
 //! Network basics that the proxy and the health checks need to reach servers.
 
 pub mod address; // listening ports, and the addresses of servers
+pub(crate) mod address_changes; // notifications about this host's addresses
 pub mod bind_source; // `bind_source`: the addresses that connections come from
 pub mod channel; // messages and descriptors between two processes
 pub mod fault; // decides whether a failed connect is the target's fault or this host's

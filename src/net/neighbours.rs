@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use rustix::io::Errno;
 use rustix::net::RecvFlags;
 
-use super::rtnetlink::{HEADER_BYTES, request, short_at};
+use super::rtnetlink::{HEADER_BYTES, address_attribute, records, request, short_at};
 
 /// Size of `struct ndmsg`, which follows the netlink header.
 const NEIGHBOUR_BYTES: usize = 12;
@@ -35,21 +35,5 @@ fn unresolved_address(neighbour: &[u8]) -> Option<IpAddr> {
     if short_at(neighbour, 8)? & (libc::NUD_INCOMPLETE | libc::NUD_FAILED) == 0 {
         return None;
     }
-    let length = |bytes: &[u8]| short_at(bytes, 0).map(usize::from);
-    let mut attributes = records(neighbour.get(NEIGHBOUR_BYTES..)?, length);
-    let address = &attributes.find(|it| short_at(it, 2) == Some(libc::NDA_DST))?[4..];
-    let v4 = <[u8; 4]>::try_from(address).map(IpAddr::from);
-    v4.or(<[u8; 16]>::try_from(address).map(IpAddr::from)).ok()
-}
-
-/// Splits `bytes` into netlink messages or attributes. Each begins with its own size, which
-/// `length` reads, and is aligned to four bytes.
-fn records(mut bytes: &[u8], length: fn(&[u8]) -> Option<usize>) -> impl Iterator<Item = &[u8]> {
-    std::iter::from_fn(move || {
-        let record = bytes.get(..length(bytes).filter(|&length| length >= 4)?)?;
-        bytes = bytes
-            .get(record.len().next_multiple_of(4)..)
-            .unwrap_or_default();
-        Some(record)
-    })
+    address_attribute(neighbour.get(NEIGHBOUR_BYTES..)?, libc::NDA_DST)
 }

@@ -18,10 +18,15 @@ const ROUTE_TYPE_AT: usize = 7;
 /// Size of `struct rtattr`, the header of each attribute.
 const ATTRIBUTE_BYTES: usize = 4;
 
+/// Opens a non-blocking rtnetlink socket.
+pub(super) fn socket() -> Result<OwnedFd, Errno> {
+    let options = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
+    rustix::net::socket_with(AddressFamily::NETLINK, SocketType::RAW, options, None)
+}
+
 /// Sends a request, and returns the socket from which to read the reply.
 pub(super) fn request(kind: u16, flags: libc::c_int, body: &[u8]) -> Result<OwnedFd, Errno> {
-    let options = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
-    let socket = rustix::net::socket_with(AddressFamily::NETLINK, SocketType::RAW, options, None)?;
+    let socket = socket()?;
     let mut message = Vec::from(((HEADER_BYTES + body.len()) as u32).to_ne_bytes());
     message.extend(kind.to_ne_bytes());
     message.extend(((libc::NLM_F_REQUEST | flags) as u16).to_ne_bytes());
@@ -49,6 +54,29 @@ pub(super) fn has_local_route(address: IpAddr) -> Result<bool, Errno> {
     // If the address has no route, the reply is an error message.
     Ok(short_at(&reply, 4) == Some(libc::RTM_NEWROUTE)
         && reply[HEADER_BYTES + ROUTE_TYPE_AT] == libc::RTN_LOCAL)
+}
+
+/// Returns the IP address in the first of a message's `attributes` that has the type `kind`.
+pub(super) fn address_attribute(attributes: &[u8], kind: u16) -> Option<IpAddr> {
+    let mut attributes = records(attributes, |bytes| short_at(bytes, 0).map(usize::from));
+    let address = &attributes.find(|it| short_at(it, 2) == Some(kind))?[ATTRIBUTE_BYTES..];
+    let v4 = <[u8; 4]>::try_from(address).map(IpAddr::from);
+    v4.or(<[u8; 16]>::try_from(address).map(IpAddr::from)).ok()
+}
+
+/// Splits `bytes` into netlink messages or attributes. Each begins with its own size, which
+/// `length` reads, and is aligned to four bytes.
+pub(super) fn records(
+    mut bytes: &[u8],
+    length: fn(&[u8]) -> Option<usize>,
+) -> impl Iterator<Item = &[u8]> {
+    std::iter::from_fn(move || {
+        let record = bytes.get(..length(bytes).filter(|&length| length >= 4)?)?;
+        bytes = bytes
+            .get(record.len().next_multiple_of(4)..)
+            .unwrap_or_default();
+        Some(record)
+    })
 }
 
 pub(super) fn short_at(bytes: &[u8], at: usize) -> Option<u16> {

@@ -8,7 +8,7 @@
 //!
 //! All of this is done by best effort, in threads of its own. No client waits for it.
 
-mod addresses; // follows the addresses of this host
+mod addresses; // reads the addresses of this host
 mod file; // saves the session list, and reads that of the previous process
 mod lists; // decides which listed sessions are lost
 mod peers; // exchanges session lists with the other nodes
@@ -26,6 +26,7 @@ use tcpffee_raft::ids::NodeId;
 
 use crate::cluster::ClusterView;
 use crate::config::Protocol;
+use crate::net::address_changes::AddressChanges;
 use crate::proxy::View;
 use crate::proxy::lasting::SessionList;
 use crate::util::clock::Clock;
@@ -33,7 +34,6 @@ use crate::util::locks::Lock;
 use crate::util::state_file::with_suffix;
 use crate::util::{counted, threads, wait_until};
 
-use addresses::Changes;
 pub(crate) use file::path_beside;
 use lists::{Lists, Loss, Owner};
 pub(crate) use peers::Update;
@@ -124,7 +124,7 @@ impl Recovery {
             self.saver.get_or_init(|| saver);
         }
         if self.has_work() {
-            let changes = Changes::subscribe();
+            let changes = AddressChanges::subscribe();
             self.read_addresses();
             spawn("recovery", Box::new(move |it| it.watch(&changes)));
         }
@@ -195,7 +195,7 @@ impl Recovery {
         }
     }
 
-    fn watch(self: Arc<Self>, changes: &Changes) {
+    fn watch(self: Arc<Self>, changes: &AddressChanges) {
         let (mut senders, mut is_outdated) = (peers::Senders::default(), false);
         while self.runs() && self.has_work() {
             senders.start_missing(&self);

@@ -4,7 +4,8 @@
 
 use std::collections::BTreeSet;
 use std::io::Write;
-use std::net::{SocketAddr, TcpStream};
+use std::net::{IpAddr, SocketAddr, TcpStream};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::support;
 use support::health::{changes, http, status_log};
@@ -123,28 +124,69 @@ fn a_check_whose_source_address_is_gone_is_skipped_and_the_status_stays() {
     });
 }
 
+/// Asserts the results of a check whose server always hangs up, and runs the `ip` commands in the first run.
+/// In a command, `SOURCE` stands for the check's source address, and `OTHER` for an unrelated address.
+fn assert_results_after(commands: &'static [&str], results: &[&str]) {
+    for [server, source, other] in [
+        ["192.0.2.1", "192.0.2.7", "192.0.2.8"],
+        ["2001:db8::1", "2001:db8::7", "2001:db8::8"],
+    ] {
+        netns::in_new_namespace(|| {
+            for address in [server, source, other] {
+                netns::ip(&format!("address add {address} dev lo nodad")).unwrap();
+            }
+            let is_first = AtomicBool::new(true);
+            let server: IpAddr = server.parse().unwrap();
+            let backend = Backend::start("g0", server, &[PORT], move |conn| {
+                if client::read_line(&conn.stream).is_ok()
+                    && is_first.swap(false, Ordering::Relaxed)
+                {
+                    for command in commands {
+                        let command = command.replace("SOURCE", source).replace("OTHER", other);
+                        netns::ip(&command).unwrap();
+                    }
+                }
+            });
+            let block = AddressBlock::claim();
+            let settings = Settings::new(&block)
+                .ports(&[PORT])
+                .set("bind_source", source)
+                .group_ports(0, &[(PORT, SocketAddr::new(server, PORT).to_string())])
+                .check(0, "http_target = '/'\ninterval = 5\ntimeout = 5");
+            let proxy = Proxy::start(&settings);
+            for (run, &result) in results.iter().enumerate() {
+                eventually(result, || last_check(&proxy)["last_result"] == result);
+                assert_eq!(backend.arrivals().len(), run + 1, "{result} came too late");
+                assert_eq!(last_check(&proxy)["failed"] == 0, result == "not_run");
+            }
+        });
+    }
+}
+
 #[test]
 #[ignore = "needs root"]
 fn a_failure_does_not_count_if_the_source_address_has_left_during_the_run() {
-    for (leaves, result) in [(true, "not_run"), (false, "failed")] {
-        netns::in_new_namespace(|| {
-            netns::ip("address add 192.0.2.7/32 dev lo").unwrap();
-            let block = AddressBlock::claim();
-            let _server = Backend::start("g0", block.backend(0), &[PORT], move |conn| {
-                if client::read_line(&conn.stream).is_ok() && leaves {
-                    netns::ip("address del 192.0.2.7/32 dev lo").unwrap();
-                }
-            });
-            let settings = Settings::new(&block)
-                .ports(&[PORT])
-                .set("bind_source", "192.0.2.7")
-                .group(0, block.backend(0))
-                .check(0, "http_target = '/'\ninterval = 5\ntimeout = 5");
-            let proxy = Proxy::start(&settings);
-            eventually(result, || last_check(&proxy)["last_result"] == result);
-            assert_eq!(last_check(&proxy)["failed"] == 0, leaves);
-        });
-    }
+    assert_results_after(&["address flush dev lo to SOURCE"], &["not_run"]);
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_failure_does_not_count_if_the_source_address_has_left_and_returned_during_the_run() {
+    let commands = &[
+        "address flush dev lo to SOURCE",
+        "address add SOURCE dev lo nodad",
+    ];
+    assert_results_after(commands, &["not_run", "failed"]);
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_failure_counts_if_the_source_address_is_only_renewed_and_another_address_leaves() {
+    let commands = &[
+        "address replace SOURCE dev lo nodad",
+        "address flush dev lo to OTHER",
+    ];
+    assert_results_after(commands, &["failed"]);
 }
 
 #[test]

@@ -21,7 +21,7 @@ use rustix::io::Errno;
 use crate::config::{HealthCheck, KindOfCheck, Protocol, ProxyHeader, Step, TargetAddr};
 use crate::groups::{Reply, TargetState};
 use crate::net::address::Endpoint;
-use crate::net::bind_source::SourceAddresses;
+use crate::net::bind_source::{SourceAddresses, SourceWatch};
 use crate::net::proxy_protocol::{self, LOCAL_V2};
 use crate::util::clock::Clock;
 use crate::util::locks::Lock;
@@ -381,6 +381,10 @@ impl Probe {
                 }
                 continue;
             }
+            let watch = match *endpoint {
+                Endpoint::Ip(address) => sources.watch(address),
+                Endpoint::Unix(_) => None,
+            };
             let opened =
                 Connection::open(endpoint, self.protocol, (clock, share), sources, &self.runs);
             let (finding, is_accepted) = match (opened, &self.method, endpoint) {
@@ -406,10 +410,10 @@ impl Probe {
                 (Err(outcome @ Outcome::NotRun(_)), ..) => return outcome.into(),
                 (Err(outcome), ..) => (outcome.into(), false),
             };
-            // Discard a failure if the source address has left during the run, because the server's
-            // answer then goes to another host.
-            if let (Outcome::Failed(_), &Endpoint::Ip(address)) = (&finding.outcome, endpoint)
-                && let Some(source) = sources.missing_towards(address)
+            // Discard a failure if a source address has left during the run, because the server's
+            // answer may have gone to another host.
+            if matches!(finding.outcome, Outcome::Failed(_))
+                && let Some(source) = watch.and_then(SourceWatch::lost_source)
             {
                 not_run = NotRun::NotHere(source);
                 continue;
