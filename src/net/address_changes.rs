@@ -21,7 +21,7 @@ const MAX_REMOVALS: usize = 4096;
 /// Size of the buffer for one notification, which has about 80 bytes.
 const NOTIFICATION_BYTES: usize = 256;
 /// Size of `struct ifaddrmsg`, which follows the netlink header in a notification.
-const ADDRESS_BYTES: usize = 8;
+const ADDRESS_HEADER_BYTES: usize = 8;
 
 /// A subscription to changes of this host's addresses. It has no socket if netlink is not available.
 pub(crate) struct AddressChanges(Option<OwnedFd>);
@@ -58,7 +58,7 @@ impl AddressChanges {
         for _ in 0..MAX_NOTIFICATIONS {
             match rustix::net::recv(socket, &mut buffer[..], RecvFlags::empty()) {
                 Ok((length, _)) => removed.extend(removed_address(&buffer[..length])),
-                // Read on after an overflow, because the queue still has the older notifications.
+                // Read on after an overflow. The queue keeps its first few hundred notifications, and loses the rest.
                 Err(Errno::NOBUFS) => {}
                 Err(_) => break,
             }
@@ -71,7 +71,7 @@ fn removed_address(notification: &[u8]) -> Option<IpAddr> {
     if short_at(notification, 4)? != libc::RTM_DELADDR {
         return None;
     }
-    let attributes = notification.get(HEADER_BYTES + ADDRESS_BYTES..)?;
+    let attributes = notification.get(HEADER_BYTES + ADDRESS_HEADER_BYTES..)?;
     // Prefer `IFA_LOCAL`, because `IFA_ADDRESS` is the peer's address on a point-to-point link.
     address_attribute(attributes, libc::IFA_LOCAL)
         .or_else(|| address_attribute(attributes, libc::IFA_ADDRESS))
@@ -89,11 +89,11 @@ impl RemovalWatch {
         RemovalWatch { earlier }
     }
 
-    /// Returns one of `addresses` that was removed after the watch began, even if it is back.
-    pub fn removed_among(&self, addresses: &[IpAddr]) -> Option<IpAddr> {
+    /// Returns whether `address` was removed from any interface after the watch began, even if it is back.
+    pub fn has_seen(&self, address: IpAddr) -> bool {
         let removals = Removals::current();
         let mut since = removals.latest.iter().take(removals.count - self.earlier);
-        since.find(|it| addresses.contains(it)).copied()
+        since.any(|&it| it == address)
     }
 }
 

@@ -192,35 +192,28 @@ impl SourceAddresses {
         all.peek().is_some() && all.all(|&source| is_gone(source))
     }
 
-    /// Starts to watch the source addresses for `target`. Returns `None` if the target has none.
-    pub(crate) fn watch(&self, target: SocketAddr) -> Option<SourceWatch<'_>> {
-        let sources = self.towards(target);
-        (!sources.is_empty()).then(|| SourceWatch {
-            sources,
-            removals: RemovalWatch::begin(),
-        })
-    }
-
     /// Returns `true` if source addresses are configured but none has the IP family of this target.
     pub fn leave_out(&self, target: SocketAddr) -> bool {
         self.towards(target).is_empty() && !(self.v4.is_empty() && self.v6.is_empty())
     }
 }
 
-/// Detects that a source address leaves this host while a health check runs.
-pub(crate) struct SourceWatch<'a> {
-    sources: &'a [IpAddr],
+/// Detects that the source address of a health check leaves this host while the check runs.
+pub(crate) struct SourceWatch {
+    source: IpAddr,
     removals: RemovalWatch,
 }
 
-impl SourceWatch<'_> {
-    /// Returns a source address that has left this host since the watch began, even if it is back.
+impl SourceWatch {
+    pub(crate) fn begin(source: IpAddr) -> SourceWatch {
+        let removals = RemovalWatch::begin();
+        SourceWatch { source, removals }
+    }
+
+    /// Returns the source address if it has left this host since the watch began, even if it is back.
     pub(crate) fn lost_source(self) -> Option<IpAddr> {
-        let SourceWatch { sources, removals } = self;
-        let removed = removals.removed_among(sources);
-        // Ask for the routes too, because a source from a `local` route leaves without a notification.
-        let holds_none = || !sources.iter().any(|&it| is_held(it));
-        removed.or_else(|| sources.first().copied().filter(|_| holds_none()))
+        // Ask for the route too, because a source from a `local` route leaves without a notification.
+        (self.removals.has_seen(self.source) || !is_held(self.source)).then_some(self.source)
     }
 }
 

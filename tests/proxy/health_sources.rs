@@ -125,8 +125,9 @@ fn a_check_whose_source_address_is_gone_is_skipped_and_the_status_stays() {
 }
 
 /// Asserts the results of a check whose server always hangs up, and runs the `ip` commands in the first run.
-/// In a command, `SOURCE` stands for the check's source address, and `OTHER` for an unrelated address.
+/// In a command, `SOURCE` stands for that run's source address, and `OTHER` for a second `bind_source` address.
 fn assert_results_after(commands: &'static [&str], results: &[&str]) {
+    let has_other = commands.iter().any(|it| it.contains("OTHER"));
     for [server, source, other] in [
         ["192.0.2.1", "192.0.2.7", "192.0.2.8"],
         ["2001:db8::1", "2001:db8::7", "2001:db8::8"],
@@ -150,7 +151,14 @@ fn assert_results_after(commands: &'static [&str], results: &[&str]) {
             let block = AddressBlock::claim();
             let settings = Settings::new(&block)
                 .ports(&[PORT])
-                .set("bind_source", source)
+                .set(
+                    "bind_source",
+                    if has_other {
+                        vec![source, other]
+                    } else {
+                        vec![source]
+                    },
+                )
                 .group_ports(0, &[(PORT, SocketAddr::new(server, PORT).to_string())])
                 .check(0, "http_target = '/'\ninterval = 5\ntimeout = 5");
             let proxy = Proxy::start(&settings);
@@ -181,7 +189,7 @@ fn a_failure_does_not_count_if_the_source_address_has_left_and_returned_during_t
 
 #[test]
 #[ignore = "needs root"]
-fn a_failure_counts_if_the_source_address_is_only_renewed_and_another_address_leaves() {
+fn a_failure_counts_if_the_source_address_is_only_renewed_and_an_unused_one_leaves() {
     let commands = &[
         "address replace SOURCE dev lo nodad",
         "address flush dev lo to OTHER",

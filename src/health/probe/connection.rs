@@ -16,7 +16,7 @@ use rustix::net::{
 
 use crate::config::{Protocol, UnixPath};
 use crate::net::address::{Endpoint, family};
-use crate::net::bind_source::{self, SourceAddresses};
+use crate::net::bind_source::{self, SourceAddresses, SourceWatch};
 use crate::net::fault::{Fault, is_connected_to_itself};
 use crate::net::proxy_protocol::Addresses;
 use crate::net::sys;
@@ -37,6 +37,7 @@ pub(super) struct Connection {
 impl Connection {
     /// Connects within `timeout`, from one of the `sources` (`bind_source`) if there are any.
     /// `runs` counts the check's connects, so that they rotate through the source addresses.
+    /// Sets `source_watch` to a watch of the chosen source, even if the connect fails.
     ///
     /// # Errors
     /// If the connect fails, returns the resulting outcome of the check.
@@ -46,13 +47,18 @@ impl Connection {
         (clock, timeout): (Clock, Duration),
         sources: &SourceAddresses,
         runs: &AtomicUsize,
+        source_watch: &mut Option<SourceWatch>,
     ) -> Result<Connection, Outcome> {
         let deadline = Deadline::after(clock, timeout);
         let (connected, target) = match endpoint {
             Endpoint::Unix(path) => (to_unix(path, deadline), None),
             Endpoint::Ip(address) => {
                 let turn = runs.fetch_add(1, Ordering::Relaxed);
-                let connect = |source| to_ip(*address, protocol, deadline, source);
+                let has_sources = !sources.towards(*address).is_empty();
+                let connect = |source: Option<IpAddr>| {
+                    *source_watch = source.filter(|_| has_sources).map(SourceWatch::begin);
+                    to_ip(*address, protocol, deadline, source)
+                };
                 (sources.connect(*address, turn, connect), Some(*address))
             }
         };

@@ -203,7 +203,7 @@ pub enum NotRun {
     /// addresses were unusable too, in this run or a moment earlier.
     #[error("bind_source: no port of {0} is left for connections to the target")]
     NoPort(IpAddr),
-    /// This address of `bind_source` is not assigned to this host.
+    /// This address of `bind_source` is not assigned to this host, or has left it during the run.
     #[error("bind_source: this host does not hold {0}")]
     NotHere(IpAddr),
     /// The target cannot be reached from this address of `bind_source`.
@@ -381,12 +381,15 @@ impl Probe {
                 }
                 continue;
             }
-            let watch = match *endpoint {
-                Endpoint::Ip(address) => sources.watch(address),
-                Endpoint::Unix(_) => None,
-            };
-            let opened =
-                Connection::open(endpoint, self.protocol, (clock, share), sources, &self.runs);
+            let mut source_watch = None;
+            let opened = Connection::open(
+                endpoint,
+                self.protocol,
+                (clock, share),
+                sources,
+                &self.runs,
+                &mut source_watch,
+            );
             let (finding, is_accepted) = match (opened, &self.method, endpoint) {
                 (Ok(connection), Method::Steps(steps), &Endpoint::Ip(address))
                     if self.protocol == Protocol::Udp =>
@@ -410,10 +413,10 @@ impl Probe {
                 (Err(outcome @ Outcome::NotRun(_)), ..) => return outcome.into(),
                 (Err(outcome), ..) => (outcome.into(), false),
             };
-            // Discard a failure if a source address has left during the run, because the server's
+            // Discard a failure if the source address has left during the run, because the server's
             // answer may have gone to another host.
             if matches!(finding.outcome, Outcome::Failed(_))
-                && let Some(source) = watch.and_then(SourceWatch::lost_source)
+                && let Some(source) = source_watch.and_then(SourceWatch::lost_source)
             {
                 not_run = NotRun::NotHere(source);
                 continue;

@@ -175,6 +175,7 @@ fn an_answer_that_has_arrived_counts_even_after_the_deadline() {
         (clock, PLENTY),
         &SourceAddresses::default(),
         &runs,
+        &mut None,
     );
     let connection = connection.unwrap();
     let deadline = Deadline::after(clock, PLENTY);
