@@ -99,7 +99,7 @@ spec:
               app: tcpffee
       containers:
         - name: tcpffee
-          image: tcpffee:0.5.2
+          image: tcpffee:0.6.0
           securityContext:
             readOnlyRootFilesystem: true
             allowPrivilegeEscalation: false
