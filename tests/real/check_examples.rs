@@ -274,18 +274,33 @@ fn dns() {
 #[test]
 #[ignore = "needs slapd"]
 fn ldap() {
+    passes_on_slapd("");
+}
+
+#[test]
+#[ignore = "needs slapd"]
+fn ldap_that_forbids_anonymous_binds() {
+    passes_on_slapd("disallow bind_anon\n");
+}
+
+#[test]
+#[ignore = "needs slapd"]
+fn ldap_that_requires_tls() {
+    passes_on_slapd("security tls=1\n");
+}
+
+/// Runs the example against a `slapd` with this configuration. Then replaces that server with one
+/// that answers but serves nobody, which must fail the check.
+fn passes_on_slapd(configuration: &str) {
     let place = Place::new();
-    let start = |configuration| {
-        place.write("slapd.conf", configuration);
-        place.start(
-            "slapd",
-            User::Same,
-            "slapd -f $DIR/slapd.conf -h ldap://$IP:$PORT -d none",
-        )
+    let start = |text: &str| {
+        place.write("slapd.conf", text);
+        let line = "slapd -f $DIR/slapd.conf -h ldap://$IP:$PORT -d none";
+        place.start("slapd", User::Same, line)
     };
-    let server = start("");
+    let server = start(configuration);
     let proxy = passes_unnoticed(&place.block, "LDAP", &server, PORT);
     drop(server);
-    let _server = start("disallow bind_anon\n");
-    real::wait_check_error(&proxy, "anonymous bind disallowed");
+    let _server = start("restrict all\n");
+    real::wait_check_error(&proxy, "operation restricted");
 }

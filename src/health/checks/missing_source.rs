@@ -3,7 +3,8 @@
 //!
 //! Such a check does not vote, so the nodes that can run it decide. Its own results may be months old
 //! when the address arrives, so the check takes its state from the vote meanwhile. That state counts as
-//! neither a passed nor a failed run, and so has no effect on a hold (`rise = "manual"`).
+//! neither a passed nor a failed run, and so has no effect on a hold (`rise = "manual"`). So a
+//! server gets no hold if it fails before the node that now has the address has seen it pass.
 
 use super::{Check, CheckedGroup, Streak};
 use crate::health::authority::Source;
