@@ -225,6 +225,18 @@ const HEAD: &str = "\
 
 <!-- Written by `UPDATE_DOCS=1 cargo test --test integration stats::metrics`, from the metrics themselves. -->
 
+## What to monitor
+
+1. **The [health page](STATISTICS.md#apiv1health) of each node.** Alert on status 503, or if it does not answer. Do not route traffic
+   by it, because all nodes can be unhealthy and still serve.
+2. **Its `warnings`,** such as a failed server or a nearly full table. They leave the status at 200.
+3. **Each server, by a [health check](HEALTH_CHECKS.md).** Without one, the health page stays at 200 while all servers are dead, and only warns.
+
+With Prometheus, load `alerts.yml` from `/usr/share/doc/tcpffee/examples/` (in the source, `packaging/monitoring/`). Its rules cover
+failed servers and connections, limits, reloads, saves and the cluster. `grafana-dashboard.json` is beside it.
+
+## Scraping
+
 `GET /metrics` on `stats_bind_socket` answers in Prometheus' text format 0.0.4:
 
 ```sh
@@ -238,22 +250,16 @@ scrape_configs:
       - targets: [\"192.0.2.1:2340\"]
 ```
 
-By default, only this host reaches the socket. For a Prometheus elsewhere, set `stats_bind_socket = \"0.0.0.0:2340\"` and
-restart. **That also exposes the stick table, with every client's address,** so let a firewall admit only Prometheus.
-If Prometheus scrapes a public name other than this host's own, list that name in `stats_hosts`.
+For a Prometheus on another machine, set `stats_bind_socket = \"0.0.0.0:2340\"` and restart. **That also exposes every client's
+address,** so let a firewall admit only Prometheus. If Prometheus uses a public name other than this host's own, list that name in `stats_hosts`.
 
-`/usr/share/doc/tcpffee/examples/` (in the source tree `packaging/monitoring/`) has alert rules for Prometheus
-(`alerts.yml`) and a dashboard for Grafana (`grafana-dashboard.json`: Dashboards, New, Import).
+## All metrics
 
-A group's series have the label `service` only if the group is in a named service. For a numbered group, only
-`tcpffee_group_status` has the label `name`.
-
-Counters begin at 0 when the process starts, and continue over reloads.
-Most also continue over upgrades. A metric has series for at most 1,000
-ports, targets or groups; the others are summed under the label value `other`, and
-`tcpffee_metrics_series_left_out` has their number. Groups that are not in the configuration are counted under
-`other` too. The group `none` stands for connections that ended before they had a group. A standalone node has no
-`tcpffee_raft_*` and `tcpffee_cluster_*`.
+- Counters begin at 0 with the process. They continue over reloads, and most continue over upgrades.
+- Only groups of a named service have the label `service`. A numbered group has the label `name` only in `tcpffee_group_status`.
+- A metric has series for at most 1,000 ports, targets or groups. The rest, and removed groups, are summed under the label value `other`.
+- The group `none` stands for connections that ended before they had a group.
+- A standalone node has no `tcpffee_raft_*` and `tcpffee_cluster_*`.
 
 ";
 

@@ -10,6 +10,10 @@
 //! Listed ───┤                            ▲                          ├─▶ Gone ── no clients ─▶ forgotten
 //!           └─ the name lists none ───▶ Last ── it fails ───────────┘
 //! ```
+//!
+//! `Left` also ends at once if all targets of the address have become this proxy's own listeners.
+//! If an address passes to another pod while tcpffee is stopped, no check sees the gap, so the new
+//! pod is taken for the old one.
 
 #[cfg(test)]
 mod tests;

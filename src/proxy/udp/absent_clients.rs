@@ -5,6 +5,9 @@
 //! so a few absent clients could block the answers to all other clients. When that buffer begins to
 //! fill, the worker reads the unresolved hosts from the kernel's neighbour table. Their sessions
 //! then drop most answers.
+//!
+//! Clients behind a router are noticed only by ICMP errors. If many of them vanish together, the
+//! router sends too few errors, and their sessions last as long as the servers keep sending.
 
 use std::collections::HashSet;
 use std::net::IpAddr;

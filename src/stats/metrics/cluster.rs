@@ -240,7 +240,7 @@ const NODE: &[Metric<ClusterNode>] = &[
     ),
     counter(
         "tcpffee_cluster_alone_yielded_total",
-        "Clients assigned without a leader that had another group on another node. One group gave way.",
+        "Clients that got different groups on two nodes while one node served alone.",
         |node, out| out.value(node.counts.yielded),
     ),
     counter(
@@ -285,7 +285,7 @@ const NODE: &[Metric<ClusterNode>] = &[
     ),
     gauge(
         "tcpffee_cluster_member_present",
-        "Whether a node's reports count for the status of groups: it has sent one and was not silent for long.",
+        "Whether a node has reported recently, so that it counts for the status of groups.",
         |node, out| {
             for member in &node.agreed.members {
                 out.add(&[("member", &member.node)], member.present);

@@ -33,7 +33,7 @@ pub const METRICS: &[Metric<Snapshot>] = &[
     ),
     gauge(
         "tcpffee_configuration_generation",
-        "Number of the configuration in force: 1 at the start, one more after each reload that changed something, and after each change of a host name's addresses.",
+        "Number of the configuration in force; it grows when a reload changes something, or a host name's addresses change.",
         |node, out| out.value(node.overview.generation),
     ),
     counter(
@@ -101,7 +101,7 @@ pub const METRICS: &[Metric<Snapshot>] = &[
     ),
     counter(
         "tcpffee_udp_datagrams_total",
-        "Datagrams sent on: in to targets, out to clients.",
+        "Forwarded datagrams: in goes to targets, out goes to clients.",
         |node, out| {
             let udp = &node.overview.totals.udp;
             out.add(&[("direction", "in")], udp.datagrams_in);
@@ -110,7 +110,7 @@ pub const METRICS: &[Metric<Snapshot>] = &[
     ),
     counter(
         "tcpffee_udp_datagrams_dropped_total",
-        "Datagrams that were received and not sent on: refused, or a queue was full.",
+        "Datagrams dropped because they were refused or a queue was full.",
         |node, out| out.value(node.overview.totals.udp.datagrams_dropped),
     ),
     gauge(
@@ -258,7 +258,7 @@ pub(super) const KEYS_MISSING: &[Metric<u64>] = &[counter(
 
 pub(super) const LOST_SESSIONS: &[Metric<Recovered>] = &[counter(
     "tcpffee_lost_sessions_total",
-    "Sessions of a dead node or a crashed process that this process has handled, by action: TCP connections for which it has sent a reset to the client or the server, and UDP sessions that it continues.",
+    "Sessions left by a dead node or crashed process, by action: TCP connections are reset, and UDP sessions are continued.",
     |counts, out| {
         for (action, count) in [
             ("reset_at_client", &counts.reset_at_client),
