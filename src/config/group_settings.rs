@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::choices::{FallAction, OnDisabled, Protocol, ProxyHeader, SEND_PROXY, UdpHeader};
 use super::client_key::{ClientPattern, Closeness};
 use super::healthchecks::HealthCheck;
-use super::key::Absent::{Empty, Required, Toml, Unset};
+use super::key::Absent::{Empty, Toml, Unset};
 use super::key::ValueType::{Bool, Choice};
 use super::key::{
     DAY_MS, Key, TakesEffect, YEAR_MS, integer, list, other, seconds, settings, text,
@@ -114,12 +114,12 @@ settings! {
         ///
         /// With a single host, each listening port goes to the same port number on that host;
         /// `"host:port"` suits a service with a single port. In a table, a range maps to a host, to
-        /// one port or to a range of the same length: `30000-30099 = "192.0.2.20:40000-40099"`.
-        /// `"udp/5060"` or `"tcp/6000-6099"` overrides a line for one protocol. Ports that are left
-        /// out are not served, and cause a warning.
+        /// one port or to a range of the same length: `30000-30099 = "192.0.2.20:40000-40099"`. A
+        /// key such as `"udp/5060"` sets the target for one protocol only. Ports that are left out
+        /// are not served, and cause a warning.
         targets as "portmap": PortTargets =
             other("string or table", r#"an IP address, a host name or "unix:/path", or a table of listened port = "address:port" or "unix:/path""#),
-            Required, r#""192.0.2.20""#, NewConnections, by portmap.tcp;
+            Unset("required unless the group is in `servers`"), r#""192.0.2.20""#, NewConnections, by portmap.tcp;
         /// The group's name in logs, commands and statistics.
         name: Option<String> =
             text("a name of 1 to 64 characters without control characters", is_group_name), Unset("none"),
@@ -137,19 +137,18 @@ settings! {
         /// group has recovered.
         backup: BackupRank =
             other("boolean or integer", "true, false, or an integer from 1 to 255"), Toml("false"), "2", Live;
-        /// Time over which the group's share of new clients rises to `weight`, after the group has
-        /// recovered or a reload has added it.
+        /// Time over which a recovered or newly added group rises to its full share of new clients.
         ///
         /// The share starts at 1% of `weight` and rises evenly, with any `balance`. Afterwards the
-        /// group catches up with at most 1.5 times its share. In a cluster,
-        /// each node measures the time from when it saw the group Up. A node that has just started,
-        /// or has no leader, gives the full share at once.
+        /// group catches up with at most 1.5 times its share. In a cluster, each node keeps its own
+        /// time. A node that has just started, or has no leader, gives the full share at once.
         slow_start: Option<Duration> = seconds(1, DAY_MS), Unset("none"), "60", Live, scope Inherited;
         /// What happens to open connections when the group becomes Disabled.
         ///
         /// Choose `"reset"` if a broken server may keep its connections open.
         on_disabled: OnDisabled = Choice(OnDisabled::WORDS), Toml(r#""keep""#), r#""reset""#, Live, scope Inherited;
-        /// Time after which a Draining group's connections are reset, also if a health check drains the group.
+        /// Reset a group's connections after it has been Draining for this long, even if a health
+        /// check is the cause.
         drain_timeout: Option<Duration> = seconds(1, YEAR_MS), Unset("none"), "3600", Live, scope Inherited;
         /// Overrides the service's `udp_timeout` for this group.
         udp_timeout: Option<Duration> =

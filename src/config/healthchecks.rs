@@ -46,16 +46,16 @@ settings! {
         /// Number of consecutive successes after which the check is passing again. With `"manual"`,
         /// a server that has passed and then fails stays out of service until `tcpffee enable`.
         ///
-        /// A server that comes back too early does more harm than one that comes back late.
-        /// While no group of the service works, one success is usually enough.
+        /// A server that comes back too early does more harm than one that comes back late. If no
+        /// group of the service is Up, one success usually brings a group back.
         rise: u32 =
             other("integer or string", r#"an integer from 1 to 1000, or "manual""#), Toml("5"), "2", Live,
             by table.get("rise").and_then(|it| rise(&it)).unwrap_or(DEFAULT_RISE);
         /// Status of the group while the check is failing. With `"Up"`, the result is only
         /// reported.
         ///
-        /// `"Draining"` suits servers that recover and keep their clients' state. `"Disabled"`
-        /// suits servers that can replace each other.
+        /// Choose `"Disabled"` if clients must leave a server that fails its check but still
+        /// accepts connections. Otherwise keep the default: clients leave a dead server anyway.
         fall_action: FallAction =
             Choice(FallAction::WORDS), Toml(r#""Draining""#), r#""Disabled""#, Live;
         /// Time between two runs of the check.

@@ -47,8 +47,8 @@ settings! {
         /// Make `"::"` in `bind_addr` listen on IPv6 only, which leaves IPv4 to other programs or
         /// services.
         ///
-        /// After a reload sets this, a UDP port becomes free for IPv4 only when its earlier
-        /// sessions have ended.
+        /// If a reload sets this, a UDP port stays taken for IPv4 until its open sessions have
+        /// ended.
         ipv6_only: bool = Bool, Toml("false"), "true", Live;
         /// Allow listening on addresses that this host does not have yet, such as a virtual IP
         /// address.
@@ -134,8 +134,8 @@ settings! {
         /// This is only needed for clients that forget to close, because `tcp_keepalive` detects
         /// dead hosts.
         idle_timeout: Option<Duration> = seconds(1, YEAR_MS), Unset("none"), "600", NewConnections;
-        /// With `"client"`, data on any connection or UDP session of the client through this node
-        /// restarts `idle_timeout`.
+        /// With `"client"`, a connection is not idle while its client has traffic on another
+        /// connection or UDP session of this node.
         ///
         /// An FTP control connection then survives a long transfer. A new connection also restarts
         /// the timeout, and so does an upgrade.
@@ -156,8 +156,9 @@ settings! {
         /// Idle time after which the client or the server gets a TCP keep-alive probe.
         ///
         /// Further probes follow at a quarter of this time, and nine unanswered probes close the
-        /// connection: by default after 195 s of silence. A side that acknowledges no data gets
-        /// up to a third more. A side that responds but accepts no data keeps its connection.
+        /// connection: by default after 195 s of silence. If sent data stays unacknowledged,
+        /// closing takes up to a third longer. A peer that answers the probes keeps its connection,
+        /// even if it reads no data.
         tcp_keepalive: Duration =
             ValueType::WholeSeconds { min: 1, max: 32_767 }, Toml("60"), "20", NewConnections;
         /// Networks or addresses whose clients are accepted. If the list is empty, all clients are
@@ -177,8 +178,7 @@ settings! {
         /// Maximum number of new connections per second from one address.
         ///
         /// One second's allowance may be used in a burst, and rejected connections are not counted.
-        /// At most 65,536 addresses are tracked; beyond that, those with the most allowance left
-        /// are forgotten.
+        /// At most 65,536 addresses are tracked; the least active ones are forgotten first.
         max_new_connections_per_second_per_client: Option<PerSecond> =
             ValueType::PerSecond { min_thousandths: 1, max_thousandths: 1_000_000_000 },
             Unset("none"), "20", Live;
@@ -190,8 +190,8 @@ settings! {
         /// How long a connection may wait, in total, for room in groups that have reached their
         /// `max_connections`.
         ///
-        /// In a cluster, keep this below `expiration`. A client whose stick expires while it waits
-        /// may lose its group if that group is Draining.
+        /// In a cluster, keep this below `expiration`. Otherwise a waiting client's stick can
+        /// expire, and the client can lose a Draining group.
         queue_timeout: Duration = seconds(1, HOUR_MS), Toml("5"), "2", NewConnections;
         /// Load balancers in front of tcpffee that must send a PROXY protocol header (v1 or v2).
         /// Any client address in their headers is trusted. The list must be the same on all nodes.
@@ -220,14 +220,16 @@ settings! {
             Empty("[]", "the kernel's choice"), r#""10.0.0.2-10.0.0.9""#, NewConnections;
         /// The service's servers. Each becomes a group that is named after its address. If a server
         /// has no port, each listening port is forwarded to the same port number on that server.
+        ///
+        /// With `servers = []`, the service has no server for now, and its clients are reset. At
+        /// least one service of the file needs a server.
         servers: Vec<String> =
             list(4096, r#"an address, a host name or "unix:/path", with a port or without, or a list of them"#),
             Unset("none"), r#"["192.0.2.20", "192.0.2.21"]"#, Live, scope Own, by lists::texts(table, "servers");
         /// A host name that is looked up every 5 s. Each of its addresses becomes a group.
         ///
-        /// If the name stops resolving to a server's address, that server's clients go elsewhere
-        /// after at most 30 s, unless they have an open connection. A failed lookup removes no
-        /// server, see docs/SERVICES.md.
+        /// If a server's address leaves the name, its clients go elsewhere, unless they have an
+        /// open connection. A failed lookup removes no server, see docs/SERVICES.md.
         discover: Option<String> =
             text("a host name, with a port or without", groups::is_discoverable), Unset("none"),
             r#""brokers.example.net""#, Live, scope Own;

@@ -47,17 +47,15 @@ settings! {
         /// Maximum number of simultaneous connections, over all workers. Further connections wait
         /// in the backlog.
         ///
-        /// Each connection takes two file descriptors, and four more during large transfers. The
-        /// first lines of the log show how many connections are possible. So that one busy service
-        /// cannot lock out the others, smaller services may exceed the limit by an eighth, see
-        /// docs/SERVICES.md.
+        /// docs/PRODUCTION.md explains the descriptor limit. Services with few connections may
+        /// exceed this maximum by an eighth, so that one busy service cannot lock them out.
         max_connections: Option<usize> =
             integer(1, 10_000_000), Unset("from the descriptor limit"), "20000", Live;
         /// Maximum number of bytes buffered for all slow receivers together. At the limit, reading
         /// pauses.
         ///
-        /// Bytes that are buffered to find a client's key or its PROXY protocol header are counted
-        /// too, but reading them never pauses.
+        /// Reading a client's key or PROXY protocol header never pauses, although those bytes count
+        /// too.
         max_buffered_bytes: u64 = integer(65_536, 1 << 50), Toml("268435456"), "1073741824", Live;
         /// Number of leading bits of an IPv6 address that identify a client. It must be the same on
         /// all nodes.
@@ -66,32 +64,30 @@ settings! {
         key_ipv6_prefix: u8 = integer(1, 128), Toml("128"), "64", Restart;
         /// Maximum number of sticks in the stick table.
         ///
-        /// A million sticks take at most 100 MB, and nearly twice that on each node of a cluster.
-        /// `tcpffee status` warns before the table is full.
+        /// `tcpffee status` warns before the table is full. docs/PERFORMANCE.md has the memory that
+        /// a stick takes.
         stick_table_max_entries: usize = integer(1, 1_000_000_000), Toml("1000000"), "200000", Live;
         /// What happens to a new client when the stick table is full: it is reset, or a stick
         /// without open connections is evicted.
         ///
         /// The order of eviction protects regular clients from a port scan. Clients that never had
         /// data in both directions are evicted first. Clients that came back after a pause of 1 s
-        /// or more are evicted last. Within each kind, clients that connected only once go first,
-        /// then those that expire next. An evicted client may get another group when it returns.
-        /// With either value, the service with the most sticks makes room for the other services.
+        /// or more are evicted last. An evicted client may get another group when it returns. With
+        /// either value, the service with the most sticks loses one if another service needs room.
         stick_table_full: StickTableFull =
             Choice(StickTableFull::WORDS), Toml(r#""evict""#), r#""refuse""#, Live;
-        /// Maximum time until a changed stick is safe from a power loss, on a node that is
-        /// standalone or serves without a leader.
+        /// Maximum time until a changed stick is safe from a power loss. It applies to a standalone
+        /// node, and to a node that serves alone.
         ///
-        /// Changes are appended to a journal file at once, so a crash of the process loses at most
-        /// 0.1 s of changes, or 10 s during an upgrade on a slow disk. The file of a large table is
-        /// rewritten only when the journal has grown as large as that file.
+        /// A crash of the process loses at most 0.1 s of changes, because they go to a journal file
+        /// at once. During an upgrade on a slow disk, a crash can lose 10 s.
         stick_table_save_interval: Duration = seconds(100, DAY_MS), Toml("10"), "60", Live;
         /// How long open connections may continue at a stop or restart before they are cut.
         ///
-        /// No client is accepted meanwhile. If sessions last hours, set this to hours or drain the
-        /// node first. Behind a virtual IP, set it to 0.5, so that clients see their connections
-        /// end before the IP moves. If this host has lost an IP address, the connections to that
-        /// address are cut at once.
+        /// No client is accepted meanwhile, so set 1 on a standalone node. Behind a virtual IP, set
+        /// 0.5, so that clients see their connections end before the IP moves. Set a long time only
+        /// if other nodes take the new clients. Connections to an address that this host has lost
+        /// are cut at once.
         shutdown_grace: Duration = seconds(0, DAY_MS), Toml("30"), "300", Live;
         /// How long a stopping node keeps serving while `/api/v1/ready` already says "not ready".
         ///
@@ -119,11 +115,11 @@ settings! {
             Toml(r#""127.0.0.1""#), r#""0.0.0.0""#, Restart;
         /// Time between a leader's heartbeats. Values above 0.15 are treated as 0.15.
         ///
-        /// The upper limit exists because heartbeats renew each node's lease, which lets the node
-        /// serve from its own copy of the stick table. Distant nodes need no larger value.
+        /// Heartbeats must be that frequent because they renew each node's permission to use its
+        /// own copy of the stick table. Distant nodes need no larger value.
         raft_heartbeat: Duration = seconds(1, 10_000), Toml("0.05"), "0.1", Restart;
-        /// Time without a message from the leader after which a node starts an election, chosen at
-        /// random within these bounds. At least twice `raft_heartbeat`.
+        /// A node starts an election if the leader is silent for a random time within these bounds.
+        /// Both must be at least twice `raft_heartbeat`.
         ///
         /// New clients wait about this long when the leader is lost. Raise it for distant nodes,
         /// but keep it below `no_quorum_after`.
@@ -148,11 +144,11 @@ settings! {
         /// For a pair behind one virtual IP, set 0.3, see docs/PAIR.md. Otherwise keep it longer than
         /// an election takes.
         no_quorum_after: Duration = seconds(100, HOUR_MS), Toml("3"), "5", Live;
-        /// How long a virtual IP must stay on this node before the node resets the TCP connections
-        /// that another node had there. `"never"` switches these resets off.
+        /// After this node has held a virtual IP for this long, it resets the TCP connections that
+        /// the previous holder had on that IP. `"never"` switches these resets off.
         ///
-        /// If the address returns sooner, idle connections continue. A longer time frees seats and
-        /// locks later after a power loss.
+        /// If the address returns sooner, idle connections continue. With a longer time, servers
+        /// keep the licences and locks of dead connections longer after a power loss.
         reset_lost_after: TimeOrNever =
             other("number or string", r#"seconds from 0 to 300, or "never""#), Toml("15"), "60", Live;
         /// The virtual IPs that keepalived moves between nodes. `tcpffee evacuate` and

@@ -42,8 +42,8 @@ variables! {
     /// One folder for the files that the process writes. `--state` overrides it. A variable for a
     /// single path, such as `TCPFFEE_PID_PATH`, overrides both.
     STATE_DIR = "TCPFFEE_STATE_DIR", "path", "none";
-    /// Path of the PID file. If neither this variable nor a state folder is set, commands look for
-    /// `/run/tcpffee/tcpffee.pid`, which the systemd unit uses, before the default path.
+    /// Path of the PID file. Without this variable or a state folder, commands first try the
+    /// systemd unit's `/run/tcpffee/tcpffee.pid`.
     PID_PATH = "TCPFFEE_PID_PATH", "path", "/run/tcpffee.pid";
     /// Where the states of health checks are saved.
     HEALTHCHECK_SAVE_PATH = "TCPFFEE_HEALTHCHECK_SAVE_PATH", "path", "/var/lib/tcpffee/healthcheck_state";
@@ -51,8 +51,11 @@ variables! {
     STICK_TABLE_SAVE_PATH = "TCPFFEE_STICK_TABLE_SAVE_PATH", "path", "/var/lib/tcpffee/stick_table";
     /// Directory of the cluster's Raft logs.
     RAFT_PATH = "TCPFFEE_RAFT_PATH", "path", "/var/lib/tcpffee/raft";
-    /// This node's id among the `[[peers]]`. Set it in containers, or if the host's MAC addresses
-    /// may change.
+    /// The `mac_address` of this node's entry in `[[peers]]`, if no interface has that address.
+    /// Leave it unset if the entry has no `mac_address`.
+    ///
+    /// With this variable, the node no longer finds its entry by `host`. A value that is no peer's
+    /// id prevents the start.
     MAC_ADDRESS = "TCPFFEE_MAC_ADDRESS", "MAC address", "found on the interfaces";
     /// What identifies a client at the top level of the file, if `key` is not set there, see
     /// docs/SERVICES.md. It must be the same on all nodes.

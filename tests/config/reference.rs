@@ -24,7 +24,7 @@ const SECTIONS: &[(&str, &str, &str)] = &[
     (
         "allow",
         "Limits",
-        "New connections beyond a limit are reset, unless the table says that they wait. Open ones stay.",
+        "New connections beyond a limit are reset, unless the key's description says that they wait. Open ones stay.",
     ),
     (
         "accept_proxy_from",
@@ -36,7 +36,7 @@ const SECTIONS: &[(&str, &str, &str)] = &[
         "groups.N.portmap",
         "Groups",
         "Up to 4,096 groups, with at most 1,000,000 targets together. N of `[groups.N]` is a name, or \
-         0 to 4294967295. A group that gets another number keeps its clients.",
+         a number up to 4294967295. A group that gets another number keeps its clients.",
     ),
     (
         "groups.N.healthchecks[].fall",
