@@ -104,8 +104,8 @@ fn run_examples(examples: Vec<Example>) {
 #[ignore = "needs root"]
 fn the_readme_works_as_printed() {
     let examples = examples("README.md");
-    let [configuration, tour, commands] = examples.as_slice() else {
-        panic!("the README has a configuration, a tour and three commands: {examples:?}");
+    let [tour, configuration, commands] = examples.as_slice() else {
+        panic!("the README has a tour, a configuration and commands: {examples:?}");
     };
     let machine = Machine::new();
     machine.background(&["tcpffee", "demo"]);
@@ -137,18 +137,15 @@ fn the_readme_works_as_printed() {
 }
 
 #[test]
-fn readme_and_man_page_have_the_first_check_of_the_ftp_example() {
+fn the_readme_has_the_first_check_of_the_ftp_example() {
     let first_check = |text: &str| text.parse::<toml::Table>().unwrap()["healthchecks"][0].clone();
-    for page in ["README.md", "man/tcpffee.8"] {
-        let ftp = examples(page)
-            .into_iter()
-            .find(|it| it.text.contains("ports = [21,"));
-        assert_eq!(
-            first_check(&ftp.unwrap().text),
-            first_check(&read("packaging/examples/ftp.toml")),
-            "{page}"
-        );
-    }
+    let ftp = examples("README.md")
+        .into_iter()
+        .find(|it| it.text.contains("ports = [21,"));
+    assert_eq!(
+        first_check(&ftp.unwrap().text),
+        first_check(&read("packaging/examples/ftp.toml"))
+    );
 }
 
 #[test]
@@ -200,16 +197,18 @@ fn the_everyday_jobs_work_as_printed() {
         panic!("a job has no test: {jobs:?}");
     };
     let machine = Machine::new();
-    let file = read("tcpffee.toml").replace("\nexpiration = 10", "\nexpiration = 300");
+    let names = ["alder", "birch", "cedar", "dogwood"];
+    let server = |(name, last)| machine.server(name, Ipv4Addr::new(127, 0, 0, last), PORTS);
+    let _servers = Vec::from_iter(names.into_iter().zip(11..).map(server));
+    let mut file = read("tcpffee.toml").replace("\nexpiration = 10", "\nexpiration = 300");
+    // `enable --wait` needs a check.
+    file.push_str("[[groups.1.healthchecks]]\ninterval = 1\n");
     machine.configure(&file);
     machine.stand_in("journalctl", "cat /run/log");
     machine.background(&["sh", "-c", "exec tcpffee run 2>/run/log"]);
     eventually("the service answers", || {
         machine.shell("tcpffee status").is_success
     });
-    let names = ["alder", "birch", "cedar", "dogwood"];
-    let server = |(name, last)| machine.server(name, Ipv4Addr::new(127, 0, 0, last), PORTS);
-    let _servers = Vec::from_iter(names.into_iter().zip(11..).map(server));
     let load = || {
         let ask = |last| machine.ask(Ipv4Addr::new(127, 0, 0, last), (PROXY, PORTS[0]).into());
         let answers = Vec::from_iter((1..=12).map(ask));
@@ -224,6 +223,8 @@ fn the_everyday_jobs_work_as_printed() {
         assert!(output.is_success, "{commands}\n{}", output.text);
         output.text
     };
+    // New clients avoid birch until its check has passed once.
+    run("tcpffee enable birch --wait");
     assert_eq!(load(), [4, 4, 4, 0]);
     run(&take_out.text);
     assert_eq!(load(), [6, 0, 6, 0]);

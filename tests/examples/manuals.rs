@@ -4,15 +4,11 @@ use super::page::examples;
 use super::stage::Machine;
 use crate::support::eventually;
 
-/// A machine with the servers that the quick start names. No systemd runs there: its commands do
-/// nothing (tests/package has the service under a real one).
+/// A machine with the addresses of the servers that the quick start names.
 fn machine() -> Machine {
     let machine = Machine::new();
-    for program in ["systemctl", "journalctl"] {
-        machine.stand_in(program, "");
-    }
     machine.stand_in("sudo", "\"$@\""); // the test runs as root
-    // The servers that an example starts in the background end with the test's process.
+    // Servers that run in the background end with the test's process.
     let python = format!(
         "/usr/bin/python3 \"$@\" & tail --pid={} -f /dev/null; kill $!",
         std::process::id()
@@ -21,19 +17,10 @@ fn machine() -> Machine {
     let done = machine.shell(
         "groupadd tcpffee
         ip address add 10.0.0.11 dev lo
-        ip address add 10.0.0.12 dev lo
-        nft add table inet filter
-        nft 'add chain inet filter input { type filter hook input priority 0; }'",
+        ip address add 10.0.0.12 dev lo",
     );
     assert!(done.is_success, "{}", done.text);
     machine
-}
-
-/// The servers of an example run in the background, and take a moment to start.
-fn wait_for_servers(machine: &Machine) {
-    let all = "for place in 11:5280 11:5281 12:5280 12:5281; do curl http://127.0.0.$place/; done
-        ! tcpffee status | grep Failing";
-    eventually("both groups are up", || machine.shell(all).is_success);
 }
 
 #[test]
@@ -50,9 +37,6 @@ fn the_examples_of_the_man_pages_work_as_printed() {
     });
     for page in ["man/tcpffee.8", "man/tcpffee.toml.5"] {
         for example in examples(page) {
-            if example.text.starts_with("curl -I ") {
-                wait_for_servers(&machine);
-            }
             let output = match example.kind.as_str() {
                 "sh" => machine.shell(&example.text),
                 "toml" => {

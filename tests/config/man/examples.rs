@@ -33,7 +33,7 @@ fn commands_with(section: &str, part: &str) -> String {
 fn every_configuration_is_valid_without_warnings() {
     // A new namespace has the kernel's default range for outgoing connections.
     netns::in_new_namespace(|| {
-        let pages = [(program_page(), 3), (file_page(), 3)];
+        let pages = [(program_page(), 1), (file_page(), 3)];
         for (page, count) in pages {
             let configurations = page.configurations();
             assert_eq!(configurations.len(), count);
@@ -100,16 +100,19 @@ fn who_answers(from: IpAddr, port: u16) -> String {
     client::ask(from, place).unwrap_or_else(|error| panic!("{from} at port {port}: {error}"))
 }
 
+/// Starts the two servers of the quick start.
+fn servers() -> [Backend; 2] {
+    [("alder", 11), ("birch", 12)].map(|(name, last)| {
+        netns::ip(&format!("address add 10.0.0.{last}/32 dev lo")).expect("lo takes addresses");
+        Backend::echo(name, IpAddr::from([10, 0, 0, last]), &[5280])
+    })
+}
+
 #[test]
 #[ignore = "needs root"]
 fn the_quick_start_leads_to_two_servers() {
     netns::in_new_namespace(|| {
-        for address in ["10.0.0.11/32", "10.0.0.12/32"] {
-            netns::ip(&format!("address add {address} dev lo")).expect("lo takes addresses");
-        }
-        let address = |last| IpAddr::from([10, 0, 0, last]);
-        let _alder = Backend::echo("alder", address(11), &[5280]);
-        let _birch = Backend::echo("birch", address(12), &[5280]);
+        let _servers = servers();
         let proxy = Proxy::builder_from_text(configuration_in("QUICK START")).start();
 
         let mine = who_answers(CLIENT, 5280);
@@ -122,40 +125,6 @@ fn the_quick_start_leads_to_two_servers() {
         assert!(table.contains("127.0.0.1 "), "{table}");
         let (is_fine, status) = run(&proxy, "tcpffee status");
         assert!(is_fine && status.contains("healthy"), "{status}");
-
-        // The last step: drained, it takes no new client, and comes back.
-        let (is_done, messages) = run(&proxy, "tcpffee drain 10.0.0.12");
-        assert!(is_done, "{messages}");
-        assert_eq!(
-            who_answers("127.0.0.6".parse().expect("an address"), 5280),
-            "alder"
-        );
-        let (is_done, messages) = run(&proxy, "tcpffee enable 10.0.0.12");
-        assert!(is_done, "{messages}");
-    });
-}
-
-#[test]
-#[ignore = "needs root"]
-fn the_main_example_starts_without_servers() {
-    netns::in_new_namespace(|| {
-        let text = configuration_in("Two servers on this machine");
-        let proxy = Proxy::builder_from_text(text).start();
-        let status = || run(&proxy, "tcpffee status").1;
-        let are_up = || {
-            status()
-                .lines()
-                .filter(|line| line.contains(" Up "))
-                .count()
-        };
-        eventually("both groups are found to be down", || are_up() == 0);
-
-        let _alder = Backend::echo("alder", IpAddr::from([127, 0, 0, 11]), &[5280, 5281]);
-        let _birch = Backend::echo("birch", IpAddr::from([127, 0, 0, 12]), &[5280, 5281]);
-        eventually("both groups are found to be up", || are_up() == 2);
-        let mine = who_answers(CLIENT, 5280);
-        assert_eq!(who_answers(CLIENT, 5281), mine);
-        assert_ne!(who_answers(OTHER_CLIENT, 5280), mine);
     });
 }
 
@@ -163,17 +132,20 @@ fn the_main_example_starts_without_servers() {
 #[ignore = "needs root"]
 fn the_draining_commands_wait_for_the_last_client() {
     netns::in_new_namespace(|| {
-        let text = configuration_in("Two servers on this machine");
-        let text = text.replace("expiration = 60", "expiration = 1");
-        let _alder = Backend::echo("alder", IpAddr::from([127, 0, 0, 11]), &[5280, 5281]);
-        let _birch = Backend::echo("birch", IpAddr::from([127, 0, 0, 12]), &[5280, 5281]);
+        let text = configuration_in("QUICK START").replace("expiration = 300", "expiration = 1");
+        let _servers = servers();
         let proxy = Proxy::builder_from_text(text).start();
+        // New clients avoid a server until its check has passed once.
+        for server in ["10.0.0.11", "10.0.0.12"] {
+            let (is_up, messages) = run(&proxy, &format!("tcpffee enable {server} --wait"));
+            assert!(is_up, "{messages}");
+        }
         // Two clients, one of them of birch, which keeps its connection.
         let held = [CLIENT, OTHER_CLIENT]
             .map(|from| client::greet(from, (CLIENT, 5280).into()).expect("a server answers"));
         let commands = commands_with(
             "Draining a server without interrupting clients",
-            "tcpffee drain 127.0.0.12 --wait",
+            "tcpffee drain 10.0.0.12 --keep --wait",
         );
         std::thread::scope(|scope| {
             let drained = scope.spawn(|| run(&proxy, &commands));
@@ -192,8 +164,8 @@ fn the_draining_commands_wait_for_the_last_client() {
 #[ignore = "needs root"]
 fn the_page_has_every_signal_that_the_process_catches() {
     netns::in_new_namespace(|| {
-        let proxy =
-            Proxy::builder_from_text(configuration_in("Two servers on this machine")).start();
+        let _servers = servers();
+        let proxy = Proxy::builder_from_text(configuration_in("QUICK START")).start();
         let path = format!("/proc/{}/status", proxy.pid());
         let status = std::fs::read_to_string(path).expect("the process is there");
         let caught = status.lines().find_map(|line| line.strip_prefix("SigCgt:"));
