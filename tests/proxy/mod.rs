@@ -41,6 +41,7 @@ mod notify;
 mod one_address;
 mod operate;
 mod optional_header;
+mod own_address;
 mod pauses;
 mod pid_file;
 mod proxy_header;

@@ -341,6 +341,27 @@ fn transparent_listen_accepts_connections_to_the_servers_address() {
 
 #[test]
 #[ignore = "needs root"]
+fn an_intercepted_client_of_the_servers_own_address_and_port_is_no_loop() {
+    let network = Network::new();
+    network.answers_arrive();
+    let rules = guide::block(GUIDE, "table inet tcpffee_listen {");
+    nft(
+        &network.proxy,
+        guide::changed(&rules, "dport 80", "dport 5280"),
+    );
+    let (block, _backends) = (AddressBlock::claim(), network.serve(PORT));
+    let server = SocketAddr::new(servers()[0], PORT);
+    let intercepting = settings(&block)
+        .ports(&[PORT])
+        .set("transparent_listen", true)
+        .group_ports(0, &[(PORT, server.to_string())]);
+    let proxy = network.start(&intercepting);
+    assert_eq!(network.greet(clients()[0], server).unwrap().0, "server4");
+    proxy.log.wait_session("the client's session", |_| true);
+}
+
+#[test]
+#[ignore = "needs root"]
 fn a_reload_switches_transparent_listen_on_and_off() {
     let network = Network::new();
     network.answers_arrive();

@@ -39,6 +39,7 @@ const BACKLOG_PAUSE_MS: (u64, u64) = (2, 200);
 const GROUPS_IN_A_TURN: usize = 8;
 
 static SOURCE_FAILED: RateLimit = RateLimit::new();
+static WOULD_LOOP: RateLimit = RateLimit::new();
 
 /// Methods that start a connect.
 impl<T: Transport> Session<T> {
@@ -152,16 +153,7 @@ impl<T: Transport> Session<T> {
             // connect only tests whether the server is alive, so that the server never sees a
             // complete connection.
             let data_follows = has_data || self.probed_for().is_some();
-            let opened = match upstream.client_source(address) {
-                Ok(None) => self.open(cx, address, data_follows, upstream),
-                Ok(Some(client)) if self.collides_with_client(address) => {
-                    self.transport
-                        .open(cx, address, Some(client.with_any_port()), data_follows)
-                }
-                Ok(client) => self.transport.open(cx, address, client, data_follows),
-                Err(fault) => Err(fault),
-            };
-            match opened {
+            match self.open(cx, address, data_follows, upstream) {
                 Ok(socket) => break socket,
                 Err(fault) => match self.next_address(cx, upstream, fault) {
                     Some(next) => address = next,
@@ -183,6 +175,45 @@ impl<T: Transport> Session<T> {
                 self.await_connect(cx, started)
             }
         }
+    }
+
+    /// Opens a socket and starts to connect it to `address`. With `transparent`, the source is the
+    /// client's address. An address that would lead back to this proxy counts as refused.
+    fn open(
+        &mut self,
+        cx: &mut Context,
+        address: SocketAddr,
+        data_follows: bool,
+        upstream: &Upstream<'_>,
+    ) -> Result<Started, Fault> {
+        if self.would_loop(address) {
+            if let Some(left_out) = WOULD_LOOP.admit(cx.now) {
+                log::warn!(
+                    "{}: its target {address} is now a listener of this load balancer itself, and \
+                     counts as refused; remove the address from this host or from the \
+                     servers{left_out}",
+                    upstream.group.title()
+                );
+            }
+            return Err(Fault::Target(Errno::CONNREFUSED));
+        }
+        let source = match upstream.client_source(address)? {
+            None => return self.open_from_own_address(cx, address, data_follows, upstream),
+            Some(client) if self.collides_with_client(address) => client.with_any_port(),
+            Some(client) => client,
+        };
+        self.transport.open(cx, address, Some(source), data_follows)
+    }
+
+    /// Returns whether `target` is the address and port at which this session's client has arrived,
+    /// as happens if the running host gains a server's address. A connect there would start an
+    /// endless loop. With `transparent_listen`, clients arrive at the real server's address, so
+    /// such a connect is intended.
+    fn would_loop(&self, target: SocketAddr) -> bool {
+        // Compare the ports first, because the local address of a TCP client costs a system call.
+        target.port() == self.port
+            && !self.view.config.transparent_listen
+            && self.transport.local_address().map(canonical) == Some(canonical(target))
     }
 
     /// Returns whether a connection from the client's address and port to `target` would have the same
@@ -214,7 +245,7 @@ impl<T: Transport> Session<T> {
     /// `movable_addresses`, the source is such an address too, if possible, so that the session can
     /// be evacuated. Otherwise the source is the `bind_source` address assigned to this client, or
     /// the kernel's choice.
-    fn open(
+    fn open_from_own_address(
         &mut self,
         cx: &mut Context,
         address: SocketAddr,
