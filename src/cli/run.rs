@@ -162,7 +162,7 @@ impl OrderQueue {
     /// because without the handlers a reload signal would kill the process.
     fn open() -> Result<OrderQueue, SignalError> {
         let (sender, receiver) = bounded(MAX_PENDING_ORDERS);
-        signals::send_as_orders(sender.clone())?;
+        signals::set_up_process(sender.clone())?;
         Ok(OrderQueue { sender, receiver })
     }
 }

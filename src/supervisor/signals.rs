@@ -9,6 +9,7 @@ use std::time::Duration;
 use std::{io, process, thread};
 
 use crossbeam_channel::Sender;
+use nix::sys::signal::{self, SigHandler, SigSet, Signal};
 use signal_hook::consts::{SIGCHLD, SIGHUP, SIGTERM, SIGUSR1};
 use signal_hook::iterator::Signals;
 
@@ -35,6 +36,21 @@ pub enum SignalError {
     /// The handlers for SIGTERM, SIGUSR1 and SIGHUP, or their thread, could not be set up.
     #[error("cannot catch SIGTERM, SIGUSR1 and SIGHUP: {0}")]
     Others(#[from] io::Error),
+}
+
+/// Installs the signal handlers as [`send_as_orders`] does, and undoes the signal settings that
+/// this process has inherited from its parent (execve(2)). Call this once, on the main thread.
+///
+/// # Errors
+/// A handler cannot be installed, or an inherited setting cannot be undone.
+pub(crate) fn set_up_process(orders: Sender<PendingOrder>) -> Result<(), SignalError> {
+    // While SIGCHLD is ignored, the kernel discards the exit status of each check's program.
+    // SAFETY: the default action runs no code of this process.
+    unsafe { signal::signal(Signal::SIGCHLD, SigHandler::SigDfl) }.map_err(io::Error::from)?;
+    send_as_orders(orders)?;
+    // Unblock the signals last, because a pending SIGUSR1 would kill a process without a handler.
+    SigSet::empty().thread_set_mask().map_err(io::Error::from)?;
+    Ok(())
 }
 
 /// Installs the signal handlers, which send stop and reload commands to the supervisor's queue,

@@ -3,8 +3,10 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 
+use rustix::process::Signal;
+
 use crate::support::real::{wait_check, wait_check_error};
-use crate::support::{Fleet, Proxy, Settings, eventually, http};
+use crate::support::{Fleet, PATIENCE, Proxy, Settings, eventually, http};
 
 struct Probe {
     fleet: Fleet,
@@ -40,6 +42,22 @@ impl Probe {
         eventually("its child has ended", || {
             !fs::read_to_string(&stat).is_ok_and(|it| !it.contains(") Z "))
         });
+    }
+}
+
+#[test]
+fn signal_settings_of_the_parent_affect_neither_checks_nor_reload_and_stop() {
+    for inherited in ["--ignore-signal=CHLD,TERM,USR1", "--block-signal"] {
+        let probe = Probe::new();
+        let settings = probe.settings("exit 3", "fall = 1");
+        let builder = Proxy::builder(&settings).wrapped(&["env", inherited]);
+        let mut proxy = builder.start();
+        wait_check(&proxy, |target| target["last_result"] == "failed");
+        proxy.signal(Signal::USR1);
+        let is_reload = |line: &str| line.contains("configuration read again");
+        proxy.log.wait("the reload", is_reload);
+        proxy.signal(Signal::TERM);
+        assert!(proxy.wait_exit(PATIENCE).success(), "{inherited}");
     }
 }
 
