@@ -28,6 +28,9 @@ const MAX_TARGETS: usize = 1_000_000;
 
 const EXPECTED_GROUPS: &str = "tables of groups such as [groups.0], at least one";
 const EXPECTED_SERVERS: &str = "a line such as servers = [\"10.0.0.11\"], discover, or groups";
+/// The warning about a service with `servers = []`.
+const NO_SERVER: &str = "the service has no server, so its clients are reset";
+const WITHOUT_SERVERS: &str = "write servers = [] for a service that has none for now";
 
 /// Collects the groups of all services.
 #[derive(Default)]
@@ -92,6 +95,38 @@ impl GroupReader {
             let model = self.read_group(&source, service, process, config, key);
             self.models.extend(model);
         }
+        if let Some(entry) = entry_if_without_servers(service) {
+            // Read the settings that the service's servers would get, and discard them. Otherwise
+            // a wrong value would show only when the first server arrives.
+            let table = in_service(&entry.as_empty_table(), service, config);
+            let portmap = Portmap::default();
+            let (_, checks) = self.read_checks([service, &table], &portmap);
+            GroupSettings::read(
+                &table,
+                config,
+                (GroupId(0), Origin::Listed),
+                portmap,
+                checks,
+            );
+        }
+    }
+
+    /// Reads the health checks in the tables of a service and of one of its groups. Returns the
+    /// checks' own tables too.
+    fn read_checks<'a>(
+        &mut self,
+        owners: [&Table<'a>; 2],
+        portmap: &Portmap,
+    ) -> (Vec<Table<'a>>, Vec<HealthCheck>) {
+        let check_tables = owners.map(|it| tables(it, "healthchecks", |it| Some(it.clone())));
+        let check_tables = check_tables.concat();
+        let read_check = |table| HealthCheck::read(table, portmap);
+        let mut checks: Vec<HealthCheck> = check_tables.iter().filter_map(read_check).collect();
+        for (check, table) in checks.iter_mut().zip(&check_tables) {
+            check.join_tls_keys(table);
+            self.certificates.read(table, check);
+        }
+        (check_tables, checks)
     }
 
     fn read_group(
@@ -106,7 +141,7 @@ impl GroupReader {
         let (tcp, udp) = (&config.ports[..], &config.udp_ports[..]);
         let portmap = match &source.portmap {
             Some(entry) => Portmap::read(entry, Listened { tcp, udp }),
-            None if source.name.is_some() && !config.servers.is_empty() => {
+            None if source.name.is_some() && service.get("servers").is_some() => {
                 table.missing(
                     "portmap",
                     "a line such as portmap = \"192.0.2.20\", or the table's name in servers, letter for letter",
@@ -118,15 +153,7 @@ impl GroupReader {
                 Portmap::default()
             }
         };
-        let check_tables =
-            [service, table].map(|it| tables(it, "healthchecks", |it| Some(it.clone())));
-        let check_tables = check_tables.concat();
-        let read_check = |table| HealthCheck::read(table, &portmap);
-        let mut checks: Vec<HealthCheck> = check_tables.iter().filter_map(read_check).collect();
-        for (check, table) in checks.iter_mut().zip(&check_tables) {
-            check.join_tls_keys(table);
-            self.certificates.read(table, check);
-        }
+        let (check_tables, checks) = self.read_checks([service, table], &portmap);
         let id = GroupId(source.number.unwrap_or_default());
         let mut group = GroupSettings::read(table, config, (id, source.origin), portmap, checks)?;
         if source.name.is_some() {
@@ -174,10 +201,13 @@ fn sources<'a>(service: &Table<'a>, config: &ServiceSettings) -> Vec<Source<'a>>
         None if config.name.is_some() => {
             service.missing(
                 "servers",
-                format!("{EXPECTED_SERVERS}; each service has its own"),
+                format!("{EXPECTED_SERVERS}; each service has its own, so {WITHOUT_SERVERS}"),
             );
         }
-        None => service.missing("servers", EXPECTED_SERVERS),
+        None => service.missing(
+            "servers",
+            format!("{EXPECTED_SERVERS}; if another service has servers, {WITHOUT_SERVERS}"),
+        ),
         Some(entry) => {
             let members = entry.members(EXPECTED_GROUPS);
             if members.is_empty() && entry.value.get_ref().is_table() {
@@ -186,6 +216,20 @@ fn sources<'a>(service: &Table<'a>, config: &ServiceSettings) -> Vec<Source<'a>>
             let read = |(name, member): &(&str, Entry<'a>)| of_table(name, member, service, config);
             sources.extend(members.iter().filter_map(read));
         }
+    }
+    add_listed_servers(&mut sources, service, config);
+    sources
+}
+
+/// Adds the entries of `servers` to `sources`, which holds the service's group tables. A table
+/// `[groups.NAME]` without a `portmap` adds settings to the listed server of that name.
+fn add_listed_servers<'a>(
+    sources: &mut Vec<Source<'a>>,
+    service: &Table<'a>,
+    config: &ServiceSettings,
+) {
+    if empty_server_list(service).is_some() {
+        return;
     }
     let named = sources
         .iter()
@@ -196,19 +240,64 @@ fn sources<'a>(service: &Table<'a>, config: &ServiceSettings) -> Vec<Source<'a>>
     for element in servers.iter().flat_map(Entry::one_or_more) {
         let Some(text) = element.text() else { continue };
         let name = canonical_server(text);
+        if !listed.insert(name.clone()) {
+            let table = format!("[{}groups.{name:?}]", config.prefix());
+            element.error(format!(
+                "the service has this server already; list each once, or set weight in {table}"
+            ));
+            continue;
+        }
         let table = tables.get(&name).or(tables
             .get(text)
             .filter(|&&at| sources[at].portmap.is_none()));
         match table.map(|&at| &mut sources[at]) {
-_ if !listed.insert(name.clone()) => element.error(format!(
-"the service has this server already; list each once, or set weight in [{}groups.{name:?}]", config.prefix())),
-Some(Source { portmap: Some(_), .. }) => element.error("the service has this server already, as a group; remove it here, or remove that group's portmap"),
-// A table `[groups.NAME]` without a `portmap` adds settings to the server of that name.
-Some(source) => (source.portmap, source.origin, source.name) = (Some(element), Origin::Listed, Some(name)),
-None => sources.push(of_entry(element, Origin::Listed, Some(name), service, config)),
-}
+            Some(source) if source.portmap.is_some() => element.error(
+                "the service has this server already, as a group; remove it here, or remove that \
+                 group's portmap",
+            ),
+            Some(source) => {
+                source.portmap = Some(element);
+                source.origin = Origin::Listed;
+                source.name = Some(name);
+            }
+            None => sources.push(of_entry(
+                element,
+                Origin::Listed,
+                Some(name),
+                service,
+                config,
+            )),
+        }
     }
-    sources
+}
+
+/// Returns the service's entry `servers = []`, if it has one.
+fn empty_server_list<'a>(service: &Table<'a>) -> Option<Entry<'a>> {
+    let entry = service.get("servers")?;
+    entry.elements()?.is_empty().then_some(entry)
+}
+
+/// Returns the entry `servers = []` of a service that has neither groups nor `discover`.
+fn entry_if_without_servers<'a>(service: &Table<'a>) -> Option<Entry<'a>> {
+    let has_others = service.get("groups").or(service.get("discover")).is_some();
+    empty_server_list(service).filter(|_| !has_others)
+}
+
+/// Warns of each service without servers. Reports an error instead if none of the file's `services`
+/// has a server, because a broken template writes such a file.
+pub(super) fn report_services_without_servers(services: &[&Table<'_>]) {
+    let empty = Vec::from_iter(
+        services
+            .iter()
+            .copied()
+            .filter_map(entry_if_without_servers),
+    );
+    match empty.first() {
+        Some(first) if empty.len() == services.len() => first.error(
+            "no service has a server, a group or discover; at least one service needs a server",
+        ),
+        _ => empty.iter().for_each(|it| it.warn(NO_SERVER)),
+    }
 }
 
 fn of_table<'a>(
@@ -378,6 +467,14 @@ impl ProcessSettings {
     /// service has no `discover`.
     pub fn group_model(&self, service: ServiceId) -> Option<&GroupSettings> {
         self.group_models.iter().find(|it| it.service.id == service)
+    }
+
+    /// Returns a warning for each service that has ports, but only `servers = []`.
+    pub fn warnings_without_servers(&self) -> impl Iterator<Item = String> {
+        let services = self.services.iter();
+        services
+            .filter(|it| it.has_ports() && self.groups_and_model(it.id).next().is_none())
+            .map(|it| format!("{}servers: {NO_SERVER}", it.prefix()))
     }
 
     /// Adds groups to the configuration, and derives ids for those without a number. The ids do not

@@ -27,7 +27,7 @@ pub(super) fn check_service(
     first_message(table, config, key);
     unlistened_ports(table, config);
     if let Some(entry) = table.get("send_proxy_ports")
-        && groups.iter().all(|it| it.send_proxy.is_none())
+        && all_lack(groups, |it| it.send_proxy.is_some())
         && !table.report.has_errors()
     {
         entry.warn("without effect: no group has send_proxy");
@@ -44,14 +44,14 @@ pub(super) fn check_service(
     if let Some(entry) = table.get("failback").filter(|_| config.failback) {
         if !config.sticky {
             entry.warn("without effect: with sticky = false, new connections return by themselves");
-        } else if !groups.iter().any(|group| group.backup.is_backup()) {
+        } else if all_lack(groups, |it| it.backup.is_backup()) {
             entry.warn("without effect: no group has backup = true");
         }
     }
     let has_reserved = groups.iter().any(|it| it.is_reserved());
     if let Some(entry) = table.get("strict_clients")
         && config.strict_clients
-        && !has_reserved
+        && all_lack(groups, GroupSettings::is_reserved)
         && key.message.is_none()
     {
         entry.warn("without effect: no group has clients");
@@ -67,6 +67,12 @@ pub(super) fn check_service(
     if uses_key {
         key_of_first_datagram(table, config, key);
     }
+}
+
+/// Returns whether the service has groups, and `has_setting` is false for each. A service with
+/// `servers = []` thus gets no warning about settings that its later servers may use.
+fn all_lack(groups: &[&GroupSettings], has_setting: fn(&GroupSettings) -> bool) -> bool {
+    !groups.is_empty() && !groups.iter().any(|it| has_setting(it))
 }
 
 pub(super) fn expiration(table: &Table<'_>, process: &ProcessSettings, config: &ServiceSettings) {
@@ -296,7 +302,9 @@ fn limits(
     }
     let has_queue = groups.iter().any(|it| it.max_connections.is_some());
     let queue_timeout = top.get("queue_timeout");
-    if let (Some(entry), false) = (entry_unless_inheritable(top, "queue_timeout"), has_queue) {
+    if let Some(entry) = entry_unless_inheritable(top, "queue_timeout")
+        && all_lack(groups, |it| it.max_connections.is_some())
+    {
         entry.warn("without effect: no group has max_connections, so no connection waits");
     }
     if let Some(entry) = queue_timeout.or(top.get("expiration"))

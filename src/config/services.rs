@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::choices::Protocol;
 use super::client_key::ClientKey;
 use super::environment::Environment;
-use super::groups::GroupReader;
+use super::groups::{GroupReader, report_services_without_servers};
 use super::key_type::KeyType;
 use super::scopes::OWN_KEYS;
 use super::service_settings::ServiceSettings;
@@ -121,6 +121,8 @@ pub(super) fn read(top: &Table<'_>, env: &Environment) -> Option<ProcessSettings
             warn_of_unused(table);
         }
     }
+    let serving = tables.iter().filter(|(name, _)| has_ports(name));
+    report_services_without_servers(&Vec::from_iter(serving.map(|(_, table)| table)));
     sockets::report_conflicts(top, &config, &services);
     config.services = services.into_iter().map(|(service, _)| service).collect();
     config.services.sort_by_key(|service| service.id);
@@ -212,9 +214,11 @@ impl ProcessSettings {
     /// service must not be sticky or balanced by hash, and the groups' `clients` may list only
     /// networks.
     pub fn balances_datagrams(&self, service: &ServiceSettings) -> bool {
+        let mut groups = self.groups_and_model(service.id).peekable();
         !service.sticky
             && service.balance != Balance::Hash
-            && self.groups_and_model(service.id).all(|group| {
+            && (groups.peek().is_some() || service.udp_responses == Some(0))
+            && groups.all(|group| {
                 group.udp_responses.or(service.udp_responses) == Some(0)
                     && group
                         .clients

@@ -5,13 +5,14 @@ use std::collections::HashSet;
 use super::KeyRef;
 use super::balance::with_room;
 use super::candidates::{Fit, candidates_for, doubt, fit, strict_fit, trusted, up_for};
-use crate::config::ClientKey;
+use crate::config::{ClientKey, ServiceSettings};
 use crate::groups::{Doubt, Group, Groups, Status};
 use crate::net::address::Port;
 use crate::util::clock::Millis;
 
 /// Returns a message that explains why no group at all can take this new client.
 pub(crate) fn why_no_group(
+    service: &ServiceSettings,
     groups: &Groups,
     port: Port,
     key: KeyRef<'_>,
@@ -19,7 +20,11 @@ pub(crate) fn why_no_group(
 ) -> String {
     let mut of_service = groups.of_service(key.ip.service());
     if of_service.clone().next().is_none() {
-        "the service has no server, since the name in discover has no address".to_owned()
+        let cause = match service.discover {
+            Some(_) => "the name in discover has no address",
+            None => "its list of servers is empty",
+        };
+        format!("the service has no server, since {cause}")
     } else if !groups.has_preferences()
         || !of_service.any(|it| it.status() == Status::Up && it.serves(port))
     {

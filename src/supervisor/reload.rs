@@ -62,7 +62,11 @@ impl Supervisor {
                     log::warn!("  {line}");
                 }
                 self.statistics.note_reload(Ok(&changes));
-                let warnings = renumbering.warnings.iter();
+                // The log has the warnings about empty services already, with their line numbers.
+                let config = &proxy.in_force().config;
+                let warnings = config
+                    .warnings_without_servers()
+                    .chain(renumbering.warnings);
                 let warnings = warnings.map(|warning| format!("warning: {warning}"));
                 let lines: Vec<String> =
                     changes.into_iter().chain(warnings).chain(orders).collect();

@@ -13,6 +13,7 @@ mod routing;
 mod shares;
 mod statistics;
 mod verdicts;
+mod without_servers;
 
 use std::io::Write;
 use std::net::{IpAddr, SocketAddr, TcpStream};

@@ -100,7 +100,8 @@ impl<T: Transport> Session<T> {
             let may_be_outdated =
                 self.reroutes == 0 && groups.any(|it| !it.healthchecks.is_empty());
             if !may_be_outdated || self.candidates(&generation.groups, &[], cx.now).is_empty() {
-                let why = why_no_group(&generation.groups, port, self.key(), &self.key_rule(cx));
+                let (groups, rule) = (&generation.groups, self.key_rule(cx));
+                let why = why_no_group(self.config(), groups, port, self.key(), &rule);
                 return Err(self.refuse_because(cx, End::NoGroup, &why));
             }
             self.reroutes += 1; // retry once: check results have arrived since the query

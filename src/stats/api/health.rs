@@ -165,6 +165,11 @@ impl Statistics {
         ));
         warnings.extend(unresolved_names(generation));
         warnings.extend(limited(
+            generation.config.warnings_without_servers(),
+            |line| line,
+            "services have no server",
+        ));
+        warnings.extend(limited(
             self.sources.proxy.address_warnings(),
             |line| line,
             "warnings about names",

@@ -215,7 +215,7 @@ impl Forecaster<'_> {
             [] => forecast.warn(
                 Outcome::Refused,
                 End::NoGroup,
-                why_no_group(groups, port, key, &self.rule()),
+                why_no_group(config, groups, port, key, &self.rule()),
             ),
             [_] => forecast.note(format!("it would get group {labels}")),
             _ => forecast.note(format!(
