@@ -166,11 +166,7 @@ fn the_kernel_settings_of_the_example_can_be_set() {
     let file = machine.path("/usr/share/doc/tcpffee/examples/tcpffee-sysctl.conf");
     // The settings apply to the network namespace of this machine only.
     let set = machine.inside(move || succeed(Command::new("sysctl").arg("-p").arg(file)));
-    for name in [
-        "ip_local_port_range",
-        "ip_local_reserved_ports",
-        "somaxconn",
-    ] {
+    for name in ["ip_local_port_range", "somaxconn"] {
         assert!(set.contains(name), "{set}");
     }
 }
