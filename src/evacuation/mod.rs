@@ -22,6 +22,17 @@
 //! resume. Afterwards it resumes only if the receiving node has confirmed its `Abort`, or
 //! keepalived has returned the address. A timeout alone never makes it resume.
 //!
+//! Failures in the middle of a move end like this:
+//!
+//! - The receiving node dies while the address moves. The leaving node resumes if keepalived
+//!   returns the address in time, which needs the `vrrp_script` in keepalived's file.
+//! - The leaving node dies after `Complete`. The receiving node continues the sessions if it gets
+//!   the address in time.
+//! - The link between the nodes breaks around the commit. The receiving node continues if it has
+//!   the address. The leaving node reports that the outcome is unknown, and drops its copies.
+//! - VRRP breaks too, so both nodes have the address. Each node continues the connections whose
+//!   packets reach it. The other connections hang; no byte is changed or repeated.
+//!
 //! The messages are JSON, and sessions are encoded as in an upgrade. A new field needs a default. A
 //! node closes the link if it receives an unknown message. Any other change needs a new `FORMAT`.
 

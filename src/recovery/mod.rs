@@ -107,7 +107,8 @@ impl Recovery {
         if self.proxy.in_force().config.is_witness {
             return;
         }
-        // Read the peers' lists in an upgrade too, because their resets may still be due.
+        // Read the peers' lists in an upgrade too, because their resets may still be due. Due
+        // resets thus outlast one restart of this node, but not a second.
         self.read_saved(&self.paths[1], Owner::SavedPeer);
         self.is_moving.get_or_init(|| Box::new(is_moving));
         let spawn = |name, body: Box<dyn FnOnce(Arc<Recovery>) + Send>| {

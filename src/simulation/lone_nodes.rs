@@ -32,11 +32,11 @@ const SHARED_WITHIN_MS: u64 = EXPIRATION_MS / 4 + 2 * LONGEST_LOSS_MS + 1_000;
 /// The cases in which the storm lets a client change its server.
 #[derive(Clone, Copy, Debug)]
 enum Exclusion {
-    /// The address moved before the next note was due. The old node's group can still win at its rejoin,
-    /// if the new node has not reported the client yet. CLUSTER.md admits both.
+    /// The address moved before the next note was due. The old node's group can still win at its
+    /// rejoin, if the new node has not reported the client yet.
     NotSharedYet,
     /// A lone node and a majority gave the client different groups, and the majority's group wins.
-    /// CLUSTER.md admits this.
+    /// That is rule 2 of "When the other nodes return" in CLUSTER.md.
     MajorityWins,
     /// The node restarted between `sticks remove` and its rejoin. Removals are not saved, so the log's old
     /// stick can come back. That takes two faults, and cuts no connection.

@@ -80,9 +80,8 @@ fn a_node_without_a_lease_relays_nothing_and_then_goes_on() {
 #[ignore = "takes long, needs root"]
 fn a_missed_disable_resets_the_connections_from_before_it_and_no_later_ones() {
     let (mut cluster, stream) = started("assign", "on_disabled", "reset");
-    // Keep the node from serving alone. If it began to between receiving the log and getting its lease,
-    // `Fallback::note_return` would take the disable for outdated. CLUSTER.md admits this case, which takes
-    // two faults and cuts no connection.
+    // Keep the node from serving alone. If it began to between receiving the log and getting its
+    // lease, `Fallback::note_return` would take the disable for outdated; see the comment there.
     let patient = cluster.config.clone().set("no_quorum_after", 60);
     cluster.reload(&patient, &ALL);
     cluster.cut_off(&[1]);

@@ -19,6 +19,9 @@
 //! always continue. After `Commit`, the old process never relays again. docs/ARCHITECTURE.md lists
 //! the effect of a crash at each step.
 //!
+//! The new process probes connections to a dead server anew. For about a second, such a connection
+//! therefore keeps its client at that server again.
+//!
 //! The names of all fields and variants in these messages are part of a released format. A new
 //! field needs a default, and unknown fields are ignored. Any other change needs a new `FORMAT`.
 

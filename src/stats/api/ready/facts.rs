@@ -152,7 +152,8 @@ fn of_cluster(
 ///
 /// A wrong answer may come from a server's limit for one address, which would follow the traffic to the
 /// next node. So another group that passes excuses it. If the check disables its group, the answer means
-/// that clients fail, so the other group must also take the new clients.
+/// that clients fail, so the other group must also take the new clients. A check's program that
+/// fails is never excused.
 fn excuses_wrong_answers(groups: &Groups, group: &Group, now: Millis) -> bool {
     let passes = |it: &Group| it.id != group.id && it.passes_here() && it.status().is_usable();
     let another_passes = || groups.of_service(group.service).any(passes);

@@ -141,7 +141,9 @@ impl Statistics {
         if self.is_rejoining() {
             // While the new process of an upgrade rejoins the cluster, repeat the readiness
             // decision from before the upgrade. Decide anew only if the node was ready, but its
-            // stick table has now been unusable for too long.
+            // stick table has now been unusable for too long. If the node begins to serve alone
+            // meanwhile, it is ready even if it reaches fewer groups than another node, and the
+            // comparison of the nodes begins anew afterwards.
             let reasons = readiness.reasons.clone().unwrap_or_default();
             let ready = reasons.is_empty();
             readiness.history.has_table |= ready;

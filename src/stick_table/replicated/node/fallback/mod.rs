@@ -397,6 +397,10 @@ impl Fallback {
     /// Prepares for routing by the log again. If no majority ran while this node had no leader, the
     /// log's group statuses are older than the node's own. They are then marked as outdated, so
     /// that they close no open connections.
+    ///
+    /// If the link returns just as the node begins to serve alone, a majority's `disable` that is
+    /// already over can be marked too. The node then resets only the connections of clients that
+    /// have moved. That is accepted, because it takes two faults and cuts no connection wrongly.
     pub(super) fn note_return(&self) {
         if self.state().contact.is_some_and(|it| !it.had_majority) {
             let index = self.cx.replica.peek_agreed().index;
