@@ -39,7 +39,7 @@ groups:
           severity: critical
         annotations:
           summary: "{{ with $labels.service }}service {{ . }}{{ else }}the top level{{ end }} of {{ $labels.instance }} has no server"
-          description: "Its clients are refused. Check that the name in discover resolves; /api/v1/health on the instance gives the reason."
+          description: "Its clients are refused. Either servers is empty, or the name in discover does not resolve; /api/v1/health on the instance gives the reason."
 
       - alert: TcpffeeNoGroupUp
         expr: tcpffee_service_groups_up == 0 and tcpffee_service_groups > 0

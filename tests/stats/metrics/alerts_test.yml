@@ -56,7 +56,7 @@ tests:
           - exp_labels: { severity: critical, instance: a, service: devices }
             exp_annotations:
               summary: "service devices of a has no server"
-              description: "Its clients are refused. Check that the name in discover resolves; /api/v1/health on the instance gives the reason."
+              description: "Its clients are refused. Either servers is empty, or the name in discover does not resolve; /api/v1/health on the instance gives the reason."
       - eval_time: 10m
         alertname: TcpffeeNoGroupUp
         exp_alerts:
