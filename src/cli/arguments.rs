@@ -68,6 +68,7 @@ Examples:
   tcpffee drain birch --keep          the same through reloads and restarts, until `enable`
   tcpffee enable birch                undo either of them
   tcpffee drain birch --wait          drain, and return when the group has no clients
+  tcpffee enable birch --wait         enable it once its checks pass, and return when it is Up
   tcpffee connections --group birch   show open connections
   tcpffee sticks --ip 192.0.2.0/24    show which client belongs to which group
   tcpffee sticks move 192.0.2.7 alder give a client this group

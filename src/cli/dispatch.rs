@@ -65,11 +65,13 @@ pub fn main() -> ExitCode {
                 keep,
             })
         }
-        Task::Order(Order::Enable { group, host }) => {
-            set_status(&state, (&group, host.as_deref()), |group| Order::Enable {
-                group,
-                host: None,
-            })
+        Task::Order(Order::Enable { group, host, wait }) => {
+            let which = (&*group, host.as_deref());
+            if wait.wait {
+                cli::enable::enable_when_passing(&state, which, wait.timeout)
+            } else {
+                set_status(&state, which, Order::enable)
+            }
         }
         Task::Order(order) => send(order.plain()),
     }

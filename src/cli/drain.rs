@@ -8,22 +8,13 @@ use clap::ValueHint;
 use super::Exit;
 use super::client::{Failure, RunningProcess};
 use super::orders::order_groups;
-use super::output::{duration, escaped, print, print_error};
+use super::output::{escaped, print, print_error};
+use super::wait::{NO_ANSWER, Wait};
 use crate::config::StateDir;
 use crate::control::command::Command;
 use crate::control::order::{Order, time};
 use crate::stats::remaining::Remaining;
 use crate::util::{counted, joined, shell_word};
-
-/// The pause between two polls of the draining group during `drain --wait`.
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
-
-/// The minimum time between two progress lines of `drain --wait`.
-const PRINT_INTERVAL: Duration = Duration::from_secs(2);
-
-/// How long `drain --wait` keeps polling a process that does not respond, for example during a
-/// restart.
-const NO_RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The arguments of `tcpffee drain`.
 #[derive(Clone, Debug, PartialEq, Eq, clap::Args)]
@@ -75,10 +66,10 @@ fn wait(
         process.ask::<Remaining>(Command::Remaining { group, stick_id })
     };
     let mut last = request(None)?;
-    let (mut answered_at, mut printed) = (Instant::now(), None::<(Instant, String)>);
-    let mut was_empty = false;
+    let mut wait = Wait::new(started, arguments.timeout);
+    let (mut was_empty, mut is_first_line) = (false, true);
     loop {
-        let (waited, summary) = (duration(started.elapsed().as_secs_f64()), summary(&last));
+        let (waited, summary) = (wait.waited(), summary(&last));
         if last.is_up {
             print_error(&format!(
                 "group {group} is Up again; --keep would outlast reloads and restarts"
@@ -95,7 +86,7 @@ fn wait(
             return Ok(Exit::Done);
         }
         if let Some(summary) = summary {
-            if arguments.timeout.is_some_and(|it| started.elapsed() >= it) {
+            if wait.has_timed_out() {
                 print_error(&format!(
                     "group {group} is not empty after {waited}: {summary}"
                 ));
@@ -104,25 +95,17 @@ fn wait(
                 }
                 return Ok(Exit::Refused);
             }
-            if printed
-                .as_ref()
-                .is_none_or(|(at, it)| *it != summary && at.elapsed() >= PRINT_INTERVAL)
+            wait.show_progress(summary);
+            if std::mem::take(&mut is_first_line)
+                && last.everybody.is_some()
+                && let Some(remedy) = remedy(group, &last)
             {
-                print(&format!("{waited}: {summary}"));
-                if printed.is_none()
-                    && last.everybody.is_some()
-                    && let Some(remedy) = remedy(group, &last)
-                {
-                    print(&process.with_options(&remedy));
-                }
-                printed = Some((Instant::now(), summary));
+                print(&process.with_options(&remedy));
             }
         }
-        std::thread::sleep(POLL_INTERVAL);
-        match request(Some(last.stick_id)) {
-            Ok(now) => (last, answered_at) = (now, Instant::now()),
-            Err(failure) if answered_at.elapsed() >= NO_RESPONSE_TIMEOUT => return Err(failure),
-            Err(_) => last.doubts = vec!["the process does not answer".to_owned()],
+        match wait.poll(|| request(Some(last.stick_id)))? {
+            Some(now) => last = now,
+            None => last.doubts = vec![NO_ANSWER.to_owned()],
         }
     }
 }

@@ -10,6 +10,7 @@ mod connections; // tcpffee connections
 pub mod demo; // tcpffee demo
 pub(crate) mod dispatch; // calls the function that implements the chosen command
 mod drain; // tcpffee drain
+mod enable; // tcpffee enable --wait
 mod exit; // exit codes
 mod explain; // tcpffee explain
 mod export; // tcpffee sticks export
@@ -21,6 +22,7 @@ mod rebalance; // `tcpffee sticks rebalance`
 mod run; // tcpffee run
 mod status; // tcpffee status
 pub(crate) mod sticks; // tcpffee sticks
+mod wait; // polls the running process for `drain --wait` and `enable --wait`
 
 pub use arguments::Arguments;
 pub use check::check;

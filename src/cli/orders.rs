@@ -46,13 +46,10 @@ pub(super) fn preview_reload(state: &StateDir, file: Option<&Path>) -> ExitCode 
 /// given. Returns the groups for which a command was sent.
 pub(super) fn order_groups(
     process: &RunningProcess,
-    (group, host): (&str, Option<&str>),
+    which: (&str, Option<&str>),
     order: impl Fn(String) -> Order,
 ) -> Result<Vec<String>, Failure> {
-    let groups = host.map_or_else(
-        || Ok(vec![group.to_owned()]),
-        |host| groups_at(process, host),
-    )?;
+    let groups = chosen_groups(process, which)?;
     for group in &groups {
         process.order(order(group.clone()).into())?;
     }
@@ -69,7 +66,14 @@ pub(super) fn set_status(
     result.map_or_else(|failure| failure.print(), |_| Exit::Done.into())
 }
 
-fn groups_at(process: &RunningProcess, host: &str) -> Result<Vec<String>, Failure> {
+/// Returns `group`, or every group of `host` if a host is given.
+pub(super) fn chosen_groups(
+    process: &RunningProcess,
+    (group, host): (&str, Option<&str>),
+) -> Result<Vec<String>, Failure> {
+    let Some(host) = host else {
+        return Ok(vec![group.to_owned()]);
+    };
     let host = host.trim_matches(['[', ']']).to_owned();
     // Ignore lookup errors: a name that does not resolve here may still match a target's host name.
     let addresses = (&*host, 0)

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::order::Order;
 use super::stick_line::ExportPosition;
 use super::{ConnectionsFilter, Response, SticksQuery, UNKNOWN_COMMAND};
+use crate::util::clock::Millis;
 
 /// A command that a client can send over the control socket.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -40,6 +41,13 @@ pub(crate) enum Command {
         /// identifies the group even after a reload has renumbered or removed it.
         stick_id: Option<u32>,
     },
+    /// Report what `enable --wait` must still wait for.
+    Comeback {
+        /// The group's id, or its name.
+        group: String,
+        /// The start of the wait, taken from an earlier response. With `None`, the wait starts now.
+        begun: Option<WaitStart>,
+    },
     /// Report why a client can or cannot connect.
     Explain(ExplainQuery),
     /// Return the groups that have a target on the given machine, each by the number or name that
@@ -54,6 +62,16 @@ pub(crate) enum Command {
     /// Change something in the process. The supervisor carries out these commands one at a time.
     #[serde(untagged)]
     Order(Order),
+}
+
+/// The group and the time at which `enable --wait` has begun to wait.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct WaitStart {
+    /// The id by which the stick table refers to the group. It identifies the group even after a
+    /// reload has renumbered it.
+    pub stick_id: u32,
+    /// The time on the process's clock, which continues across an upgrade.
+    pub at: Millis,
 }
 
 /// The arguments of `tcpffee explain`: the client to examine, and optional filters.
@@ -88,6 +106,7 @@ impl std::fmt::Display for Command {
             Command::SticksExport { .. } => f.write_str("sticks export"),
             Command::Connections { .. } => f.write_str("connections"),
             Command::Remaining { .. } => f.write_str("drain --wait"),
+            Command::Comeback { .. } => f.write_str("enable --wait"),
             Command::Explain(_) => f.write_str("explain"),
             Command::GroupsAt { .. } => f.write_str("--host"),
             Command::Log { .. } => f.write_str("log"),
@@ -128,6 +147,11 @@ pub(crate) trait StatusSource: Send + Sync {
 
     /// Returns the sticks and connections that a group still has, for [`Command::Remaining`].
     fn remaining(&self, _group: &str, _stick_id: Option<u32>) -> Response {
+        Response::failed(UNKNOWN_COMMAND)
+    }
+
+    /// Returns what `enable --wait` must still wait for, for [`Command::Comeback`].
+    fn comeback(&self, _group: &str, _begun: Option<WaitStart>) -> Response {
         Response::failed(UNKNOWN_COMMAND)
     }
 }

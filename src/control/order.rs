@@ -31,7 +31,8 @@ const GROUP_HELP: &str = "\
 Examples:
   tcpffee drain birch            by name, until the next reload or restart
   tcpffee disable 1 --keep       by id, until `tcpffee enable`
-  tcpffee enable birch           undo either of them";
+  tcpffee enable birch           undo either of them
+  tcpffee enable birch --wait    the same, but only once its server passes its health checks";
 
 /// A command that changes something in the running process. The doc comments of the variants are
 /// the command line's help.
@@ -117,6 +118,9 @@ pub(crate) enum Order {
         #[arg(long, value_name = "ADDRESS", conflicts_with = "group", value_hint = ValueHint::Hostname)]
         #[serde(skip)]
         host: Option<String>,
+        #[command(flatten)]
+        #[serde(skip)]
+        wait: EnableWait,
     },
     /// `tcpffee sticks remove`: remove a client's stick from the stick table.
     #[command(skip)]
@@ -152,6 +156,21 @@ pub(crate) enum Order {
     },
 }
 
+/// The options `--wait` and `--timeout` of `tcpffee enable`. They concern only the command-line
+/// client.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::Args)]
+#[command(about = None, long_about = None)]
+pub(crate) struct EnableWait {
+    /// Enable the group only after each of its health checks has passed again, and return when the
+    /// group is Up. A replica that fails its role check needs `enable` without --wait
+    #[arg(long)]
+    pub wait: bool,
+    /// Give up waiting after this time, such as 90 or 5m, and exit with 1; a group whose checks have
+    /// not passed stays out
+    #[arg(long, value_name = "TIME", requires = "wait", value_parser = time, value_hint = ValueHint::Other)]
+    pub timeout: Option<Duration>,
+}
+
 /// A configuration file that is not installed yet, sent to the process by
 /// `reload --dry-run --config`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -162,6 +181,15 @@ pub(crate) struct Draft {
 }
 
 impl Order {
+    /// Creates the command that enables one group.
+    pub fn enable(group: String) -> Order {
+        Order::Enable {
+            group,
+            host: None,
+            wait: EnableWait::default(),
+        }
+    }
+
     /// Converts a `ReloadWith` without `--dry-run` into `Reload`, which all versions understand.
     /// Returns other commands unchanged.
     pub fn plain(self) -> Order {

@@ -1,5 +1,6 @@
 //! The server side of the control socket. One thread accepts connections, and each client gets its
-//! own short-lived thread.
+//! own short-lived thread. The accepting thread itself serves clients that have already
+//! disconnected, so that their commands keep their order.
 
 use std::io::{self, ErrorKind, Write};
 use std::os::fd::OwnedFd;
@@ -291,6 +292,7 @@ impl Server {
             );
             return;
         };
+        let has_left = has_disconnected(&stream);
         // Tuple fields are dropped in order, so the stream is closed before `slot` stops counting
         // this client against `MAX_CLIENTS`.
         let client = Arc::new((stream, slot));
@@ -301,7 +303,11 @@ impl Server {
                 log::debug!("a client of the control socket was not served: {error}");
             }
         };
-        if let Err(error) = threads::spawn_new("control-client", serve.clone()) {
+        if has_left {
+            // Queue this command before the next client's. Otherwise a `disable` that gave up on a
+            // paused process could undo a later `enable`.
+            serve();
+        } else if let Err(error) = threads::spawn_new("control-client", serve.clone()) {
             log::warn!("no thread for a command: {error}; other commands wait until it is done");
             serve();
         }
@@ -330,6 +336,8 @@ impl Server {
                 };
                 crate::logging::change_filter(filter.as_deref()).map_or_else(Response::failed, done)
             }
+            // The other commands only read, and may be slow. Skip them if nobody awaits the answer.
+            _ if has_disconnected(stream) => return Ok(()),
             (_, None) => Response::failed("the process is still starting; try again in a moment"),
             (Command::Status, Some(source)) => {
                 return source.status().try_for_each(|line| write(stream, &line));
@@ -346,6 +354,7 @@ impl Server {
             (Command::Remaining { group, stick_id }, Some(source)) => {
                 source.remaining(&group, stick_id)
             }
+            (Command::Comeback { group, begun }, Some(source)) => source.comeback(&group, begun),
         };
         write(stream, &response)
     }
@@ -377,7 +386,7 @@ fn reject(stream: &UnixStream, text: String) {
 /// Forwards the supervisor's responses to the client, until the final response or until the client
 /// disconnects.
 fn forward(stream: &UnixStream, responses: &Receiver<Response>) -> io::Result<()> {
-    loop {
+    while !has_disconnected(stream) {
         match responses.recv_timeout(DISCONNECT_POLL) {
             Ok(response) => {
                 write(stream, &response)?;
@@ -385,11 +394,11 @@ fn forward(stream: &UnixStream, responses: &Receiver<Response>) -> io::Result<()
                     return Ok(());
                 }
             }
-            Err(RecvTimeoutError::Timeout) if has_disconnected(stream) => return Ok(()),
             Err(RecvTimeoutError::Timeout) => {}
             Err(RecvTimeoutError::Disconnected) => return Ok(()),
         }
     }
+    Ok(())
 }
 
 /// Writes a response as one line of JSON, in a single `write_all`.

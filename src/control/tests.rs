@@ -410,6 +410,21 @@ impl StatusSource for Fake {
 }
 
 #[test]
+fn an_abandoned_command_delays_nobody_while_the_supervisor_is_busy() {
+    let (running, orders) = Running::start();
+    running.socket.as_ref().unwrap().answer_from(Arc::new(Fake));
+    for _ in 0..4 {
+        let stream = running.connect();
+        (&stream).write_all(b"{\"command\":\"reload\"}\n").unwrap();
+        stream.shutdown(Shutdown::Both).unwrap();
+    }
+    let unanswered = Vec::from_iter((0..4).map(|_| take(&orders, &Order::Reload)));
+    let response = running.ask(Command::Status).0.unwrap().response;
+    assert_eq!(response.kind, ResponseKind::Done);
+    drop(unanswered);
+}
+
+#[test]
 fn status_is_answered_while_the_supervisor_is_busy() {
     // Never read the supervisor's queue, which simulates a busy supervisor.
     let (running, _orders) = Running::start();
@@ -458,10 +473,7 @@ fn an_order_reaches_the_supervisor_as_it_was_given() {
             group: group(),
             keep: true,
         },
-        Order::Enable {
-            host: None,
-            group: group(),
-        },
+        Order::enable(group()),
         Order::SticksRemove {
             key: "::1/a\\x00".to_owned(),
         },
@@ -512,11 +524,7 @@ fn the_protocol_is_the_one_of_released_versions() {
             r#"{"disable":{"group":"birch"}}"#,
         ),
         (
-            Order::Enable {
-                host: None,
-                group: group(),
-            }
-            .into(),
+            Order::enable(group()).into(),
             r#"{"enable":{"group":"birch"}}"#,
         ),
         (remove.into(), r#"{"sticks_remove":{"key":"::1"}}"#),

@@ -15,7 +15,7 @@ use crossbeam_channel::{Receiver, Sender, unbounded};
 use crate::groups::TargetState;
 use crate::net::address::Endpoint;
 use crate::net::bind_source::SourceAddresses;
-use crate::util::clock::Clock;
+use crate::util::clock::{Clock, Millis};
 
 use super::checks::TargetKey;
 use super::probe::{Outcome, Probe};
@@ -57,6 +57,8 @@ pub(super) struct JobResult {
     pub outcome: Outcome,
     /// How long the check waited for a free thread.
     pub queued: Duration,
+    /// When the check began to run.
+    pub began: Millis,
     /// How long the check ran.
     pub took: Duration,
 }
@@ -257,6 +259,7 @@ fn run_jobs(messages: &Receiver<Message>, results: &Sender<JobResult>) {
             key: job.key,
             outcome,
             queued,
+            began: begun.started(),
             took: begun.elapsed(),
         };
         if results.send(result).is_err() {

@@ -16,7 +16,7 @@ use crate::groups::state::{self, Reviewer, batch};
 use crate::logging::RateLimit;
 use crate::net::address::Endpoint;
 use crate::net::resolve::Resolver;
-use crate::util::clock::Clock;
+use crate::util::clock::{Clock, Millis};
 use crate::util::watched_loops::WatchedLoop;
 
 use super::Dependencies;
@@ -277,7 +277,7 @@ impl Scheduler {
             }),
             Err(outcome) => {
                 self.timetable.finished(key, now);
-                self.apply(key, &outcome, Duration::ZERO);
+                self.apply(key, &outcome, self.clock.now(), Duration::ZERO);
             }
         }
     }
@@ -337,7 +337,7 @@ impl Scheduler {
         if matches!(outcome, Outcome::Failed(_)) {
             self.look_up_again(key);
         }
-        self.apply(key, &outcome, took);
+        self.apply(key, &outcome, result.began, took);
     }
 
     fn rise_awaited(&self) {
@@ -356,13 +356,14 @@ impl Scheduler {
     }
 
     /// Records the outcome of a check, and reports the change if the target's state has changed.
-    fn apply(&mut self, key: TargetKey, outcome: &Outcome, took: Duration) {
+    fn apply(&mut self, key: TargetKey, outcome: &Outcome, began: Millis, took: Duration) {
         // Hold the write lock until the change is reported, so that a reload cannot report its
         // later changes first.
         let writer = self.checks.write();
         batch(|| {
             let before = writer.checks().latest_result_of_group(key);
             let change = writer.checks().note(key, outcome, took, self.clock.now());
+            writer.checks().note_latest_run(key, outcome, began);
             let after = writer.checks().latest_result_of_group(key);
             if let Some(change) = change {
                 self.report(&change);

@@ -27,6 +27,11 @@ impl Stopwatch {
         }
     }
 
+    /// Returns the start time on the process's clock.
+    pub fn started(&self) -> Millis {
+        self.started_running
+    }
+
     /// Returns how long this process has been paused since the stopwatch started. Returns zero if
     /// that is less than `SHORTEST_PAUSE`.
     pub fn paused(&self) -> Duration {

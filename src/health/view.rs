@@ -6,12 +6,12 @@ use std::time::Duration;
 use tcpffee_raft::ids::NodeId;
 
 use crate::config::{FallAction, GroupId, HealthCheck, TargetAddr};
-use crate::groups::{Status, StickId};
-use crate::util::clock::Clock;
+use crate::groups::{Group, Status, StickId};
+use crate::util::clock::{Clock, Millis};
 
 use super::Health;
 use super::check_id::CheckId;
-use super::checks::{Check, CheckedTarget, Checks, SharedChecks};
+use super::checks::{AwaitedChecks, Check, CheckedTarget, Checks, SharedChecks};
 use super::history::{CheckResult, Durations, PastCheck};
 use super::streak::{CheckState, Streak};
 use super::votes::{Offer, Offers, SharedVotes, Vote};
@@ -174,6 +174,12 @@ impl HealthView {
             .min()
     }
 
+    /// Returns the group's checked targets that have not passed a run that began after `since`, and
+    /// those that still need passes for `rise`.
+    pub(crate) fn awaited_checks(&self, group: &Group, since: Millis) -> AwaitedChecks {
+        self.checks.read().awaited(group, since)
+    }
+
     /// Returns whether a failing check has found that the group's server accepts no connections.
     pub(crate) fn finds_dead(&self, group: GroupId) -> bool {
         self.checks.read().finds_dead(group)
@@ -301,7 +307,7 @@ impl HealthView {
 
 /// Returns the checks that can change a group's status, which are those whose `fall_action` is not
 /// `"Up"`.
-fn deciding_checks(checks: &[Check]) -> impl Iterator<Item = &Check> {
+pub(super) fn deciding_checks(checks: &[Check]) -> impl Iterator<Item = &Check> {
     let checks = checks.iter();
     checks.filter(|check| check.definition.fall_action != FallAction::Up)
 }

@@ -8,7 +8,7 @@ use serde_json::json;
 
 use super::api::Statistics;
 use super::api::stick_table::StickSelection;
-use crate::control::command::{ExplainQuery, StatusSource};
+use crate::control::command::{ExplainQuery, StatusSource, WaitStart};
 use crate::control::stick_line::ExportPosition;
 use crate::control::{ConnectionsFilter, Response, ResponseKind, SticksQuery, address_filter};
 use crate::logging;
@@ -83,6 +83,10 @@ impl StatusSource for Statistics {
 
     fn remaining(&self, group: &str, stick_id: Option<u32>) -> Response {
         answer(self.remaining_in(group, stick_id))
+    }
+
+    fn comeback(&self, group: &str, begun: Option<WaitStart>) -> Response {
+        answer(self.comeback_of(group, begun))
     }
 }
 

@@ -13,6 +13,7 @@
 //! --test integration stats::metrics`.
 
 pub mod api; // the JSON API: one file per path
+pub(crate) mod comeback; // reports what `tcpffee enable --wait` must still wait for
 mod control_socket; // supplies statistics to commands such as `tcpffee status` and `tcpffee sticks`
 mod export; // supplies the data for `tcpffee sticks export`
 mod file_watch; // detects that the configuration file differs from the running configuration

@@ -1,6 +1,7 @@
 //! A pair has its virtual IP as `bind_source`, so only the node that holds the address can run checks.
 
 use crate::cluster::health_votes::votes;
+use crate::operators::expect;
 use crate::support::cluster::{ClusterConfig, TestCluster, network};
 use crate::support::health::{changes, http};
 use crate::support::{HealthServer, eventually, netns};
@@ -103,6 +104,19 @@ fn the_holder_of_the_source_address_takes_a_server_out_and_brings_it_back() {
             assert_eq!(pair.cluster.open(0, 1).0, group);
         }
     }
+}
+
+#[test]
+#[ignore = "takes long, needs root"]
+fn enable_waits_only_on_the_node_that_can_run_the_checks() {
+    let pair = Pair::start("2", "0");
+    let run = |node, words: &[&str]| pair.cluster.node(node).subcommand(words);
+    expect(&run(2, &["drain", "0", "--keep"]), 0, &[]);
+    let parts = ["nothing has changed", "does not hold", "another proxy"];
+    expect(&run(2, &["enable", "0", "--wait"]), 1, &parts);
+    pair.cluster.wait_status(&BOTH, 0, "Draining");
+    expect(&run(1, &["enable", "0", "--wait"]), 0, &["is Up after"]);
+    pair.cluster.wait_status(&BOTH, 0, "Up");
 }
 
 #[test]

@@ -1,9 +1,10 @@
-//! The commands about single clients: `connections`, `sticks move`, `sticks import`, `sticks rebalance`
-//! and `drain --wait`, and the history of their moves.
+//! The commands about single clients: `connections`, `sticks move`, `sticks import`, `sticks rebalance`,
+//! `drain --wait` and `enable --wait`, and the history of their moves.
 
 mod cluster;
 mod connections;
 mod drain;
+mod enable;
 mod history;
 mod import;
 mod moves;

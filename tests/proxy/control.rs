@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "in a test it is an assertion")]
 
 use std::io::{BufRead, BufReader, Write};
+use std::net::Shutdown;
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixStream;
 use std::time::{Duration, Instant};
@@ -194,6 +195,50 @@ fn every_command_reports_a_suspended_process() {
             .any(|line| line.contains("received by the control socket")),
         "{later:?}"
     );
+}
+
+#[test]
+fn a_command_that_gave_up_on_a_paused_process_undoes_no_later_command() {
+    const GROUPS: u8 = 6;
+    let block = AddressBlock::claim();
+    let groups = (0..GROUPS).fold(Settings::new(&block), |settings, it| {
+        settings.group(it.into(), block.backend(it))
+    });
+    let proxy = Proxy::start(&groups);
+    let order = |verb: &str, group: u8| {
+        let group = group.to_string();
+        let group = &support::named_service::arguments(&[verb, &group])[1];
+        let stream = connect(&proxy);
+        let line = format!("{{\"command\":{{\"{verb}\":{{\"group\":\"{group}\"}}}}}}\n");
+        (&stream).write_all(line.as_bytes()).unwrap();
+        stream
+    };
+    let count_up = || {
+        let groups = support::http::json(proxy.statistics(), "/api/v1/groups");
+        let groups = groups.as_array().unwrap().iter();
+        groups.filter(|it| it["status"] == "Up").count()
+    };
+    for _ in 0..10 {
+        proxy.pause();
+        let later = (0..GROUPS).map(|group| {
+            // Shut the socket down, because another test's child may briefly hold a copy of it.
+            order("disable", group).shutdown(Shutdown::Both).unwrap();
+            order("enable", group)
+        });
+        let later = Vec::from_iter(later);
+        proxy.signal(Signal::CONT);
+        for stream in later {
+            let mut answer = String::new();
+            BufReader::new(stream).read_line(&mut answer).unwrap();
+            assert!(answer.contains("Disabled -> Up"), "{answer}");
+        }
+        assert_eq!(count_up(), usize::from(GROUPS));
+    }
+    let _silent = connect(&proxy);
+    drop(order("disable", 0));
+    eventually("a command whose sender has left is obeyed", || {
+        count_up() == usize::from(GROUPS) - 1
+    });
 }
 
 #[test]

@@ -8,7 +8,7 @@ use crate::config::TargetAddr;
 use crate::groups::FirstCheck;
 use crate::health::probe::{NotRun, Outcome};
 
-use super::{Checks, TargetKey};
+use super::{Checks, LatestRun, TargetKey};
 
 /// Returns a target's new [`FirstCheck`] (whether it has ever passed) after one more run with this
 /// `outcome`.
@@ -64,6 +64,7 @@ impl Checks {
                     target.first = FirstCheck::Running;
                     target.unreachable_since = None;
                     target.failed = None;
+                    target.latest_run = LatestRun::Pending;
                 }
             }
             group.update_observations();

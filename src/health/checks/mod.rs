@@ -14,6 +14,7 @@
 mod falls; // finds failed checks with `rise = "manual"`, and servers that are dead
 mod first_results; // tracks whether a server has passed its first check
 mod handover; // passes the checks' state to the new process at an upgrade
+mod latest_run; // finds the targets that `enable --wait` must still wait for
 mod missing_source; // follows the vote while this host lacks its `bind_source` address
 mod one_pass; // brings a group back after one pass, while its service has no working group
 mod reload; // builds the checks of a new configuration, keeping existing states
@@ -43,6 +44,8 @@ use super::streak::{CheckState, Streak};
 
 use falls::{LastRuns, Watch};
 pub use handover::HandedChecks;
+pub(crate) use latest_run::AwaitedChecks;
+use latest_run::LatestRun;
 pub(crate) use shared::{SharedChecks, Writer};
 
 /// A callback that runs after a target or check has changed its state and the group's status has
@@ -164,6 +167,7 @@ pub(crate) struct CheckedTarget {
     /// Whether the last run that failed got a wrong answer. Later passes do not reset this.
     got_wrong_answer: bool,
     last_runs: LastRuns,
+    latest_run: LatestRun,
     /// The message that explains the target's last change of state. It is empty if the target has
     /// never been failing.
     reason: String,

@@ -134,6 +134,10 @@ impl Checks {
             last_runs: known
                 .map(|known| known.last_runs.clone())
                 .unwrap_or_default(),
+            latest_run: known
+                .filter(|known| known.key == key)
+                .map(|known| known.latest_run.clone())
+                .unwrap_or_default(),
             reason: known.map(|known| known.reason.clone()).unwrap_or_default(),
         }
     }

@@ -1,0 +1,157 @@
+//! `tcpffee enable --wait`, which enables a group only after its server has passed its checks again.
+//!
+//! The command-line client does all the waiting. So the running process has nothing to undo after a
+//! timeout or Ctrl-C, and nothing to hand over at an upgrade.
+
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+use super::Exit;
+use super::client::{Failure, RunningProcess};
+use super::orders::chosen_groups;
+use super::output::{escaped, print};
+use super::wait::{NO_ANSWER, Wait};
+use crate::config::StateDir;
+use crate::control::command::{Command, WaitStart};
+use crate::control::order::Order;
+use crate::stats::comeback::Comeback;
+
+/// The two periods in which `enable --wait` waits.
+#[derive(Clone, Copy)]
+enum Step {
+    /// The groups stay as they are, until all their checks have passed.
+    AwaitChecks,
+    /// The groups are enabled, but `rise` or the votes of other nodes may still keep them out.
+    AwaitUp,
+}
+
+impl Step {
+    /// Returns what `group` still lacks in this step.
+    fn awaited(self, group: &Comeback) -> Option<&str> {
+        match self {
+            Step::AwaitChecks => group.not_passed.as_deref(),
+            Step::AwaitUp => group.not_up.as_deref(),
+        }
+    }
+
+    /// Returns why `group` cannot finish this step, however long the command waits.
+    fn obstacle(self, group: &Comeback) -> Option<&str> {
+        match self {
+            Step::AwaitChecks => group.obstacle.as_deref(),
+            Step::AwaitUp => group.not_up.as_deref().filter(|_| group.is_kept_out),
+        }
+    }
+
+    /// Creates the failure that ends the command in this step. `details` follow `cause`, one in each
+    /// line.
+    fn failure(self, cause: &str, details: Vec<String>) -> Failure {
+        let effect = match self {
+            Step::AwaitChecks => "nothing has changed",
+            Step::AwaitUp => "the group was enabled, but is not Up",
+        };
+        let details = details.into_iter().map(|it| format!("  {it}"));
+        Failure::refused([format!("{cause}; {effect}")].into_iter().chain(details))
+    }
+}
+
+/// Waits until the checks of one group, or of all groups of a host, have passed. Then enables the
+/// groups, and waits until they are Up.
+pub(super) fn enable_when_passing(
+    state: &StateDir,
+    which: (&str, Option<&str>),
+    timeout: Option<Duration>,
+) -> ExitCode {
+    let result = run(&RunningProcess::new(state), which, timeout);
+    result.map_or_else(|failure| failure.print(), |()| Exit::Done.into())
+}
+
+fn run(
+    process: &RunningProcess,
+    which: (&str, Option<&str>),
+    timeout: Option<Duration>,
+) -> Result<(), Failure> {
+    let started = Instant::now();
+    let names = chosen_groups(process, which)?;
+    let groups = names.iter().map(|name| ask(process, name, None));
+    let groups = groups.collect::<Result<Vec<_>, _>>()?;
+    let mut wait = Wait::new(started, timeout);
+    let groups = finish_step(process, &mut wait, Step::AwaitChecks, groups)?;
+    let groups = enable(process, &mut wait, &groups)?;
+    for group in finish_step(process, &mut wait, Step::AwaitUp, groups)? {
+        let (name, waited) = (escaped(&group.handle), wait.waited());
+        print(&format!("group {name} is Up after {waited}"));
+    }
+    Ok(())
+}
+
+/// Polls until all `groups` have finished `step` at the same time, and returns their latest state.
+fn finish_step(
+    process: &RunningProcess,
+    wait: &mut Wait,
+    step: Step,
+    mut groups: Vec<Comeback>,
+) -> Result<Vec<Comeback>, Failure> {
+    let mut has_answered = true;
+    loop {
+        let obstacles = lines(&groups, |it| step.obstacle(it));
+        if !obstacles.is_empty() {
+            return Err(step.failure("cannot wait", obstacles));
+        }
+        let mut awaited = lines(&groups, |it| step.awaited(it));
+        if awaited.is_empty() {
+            return Ok(groups);
+        }
+        if !has_answered {
+            awaited.insert(0, NO_ANSWER.to_owned());
+        }
+        if wait.has_timed_out() {
+            return Err(step.failure(&format!("gave up after {}", wait.waited()), awaited));
+        }
+        wait.show_progress(escaped(&awaited.join("; ")));
+        let answer = wait.poll(|| ask_again(process, &groups))?;
+        has_answered = answer.is_some();
+        groups = answer.unwrap_or(groups);
+    }
+}
+
+/// Enables `groups`, and returns their new state. Repeats the order if the process does not answer,
+/// as during a restart.
+fn enable(
+    process: &RunningProcess,
+    wait: &mut Wait,
+    groups: &[Comeback],
+) -> Result<Vec<Comeback>, Failure> {
+    let give_orders = || {
+        for group in groups {
+            process.order(Order::enable(group.handle.clone()).into())?;
+        }
+        ask_again(process, groups)
+    };
+    let mut answer = give_orders().ok();
+    loop {
+        match answer {
+            Some(groups) => return Ok(groups),
+            None => answer = wait.poll(give_orders)?,
+        }
+    }
+}
+
+fn ask(
+    process: &RunningProcess,
+    group: &str,
+    begun: Option<WaitStart>,
+) -> Result<Comeback, Failure> {
+    let group = group.to_owned();
+    process.ask(Command::Comeback { group, begun })
+}
+
+fn ask_again(process: &RunningProcess, groups: &[Comeback]) -> Result<Vec<Comeback>, Failure> {
+    let again = |it: &Comeback| ask(process, &it.handle, Some(it.begun));
+    groups.iter().map(again).collect()
+}
+
+/// Returns a line for each group for which `text_of` has a text.
+fn lines(groups: &[Comeback], text_of: impl Fn(&Comeback) -> Option<&str>) -> Vec<String> {
+    let line = |it: &Comeback| Some(format!("group {}: {}", it.handle, text_of(it)?));
+    groups.iter().filter_map(line).collect()
+}
