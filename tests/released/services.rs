@@ -19,7 +19,9 @@ use serde::Deserialize;
 use super::{SERVERS, Sample, set_time_of_stop};
 use crate::support::{Backend, Proxy, client, eventually, http, netns};
 
-const RELEASES: &[&str] = &["cb4ee22", "8ec6f983", "99c97aae", "2ded4346", "4e8bd8ab"];
+const RELEASES: &[&str] = &[
+    "cb4ee22", "8ec6f983", "99c97aae", "2ded4346", "4e8bd8ab", "f393544c",
+];
 
 /// The port of the service with `key = "everybody"`.
 const WRITER: u16 = 20_413;
