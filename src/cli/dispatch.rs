@@ -65,12 +65,14 @@ pub fn main() -> ExitCode {
                 keep,
             })
         }
-        Task::Order(Order::Enable { group, host, wait }) => {
+        Task::Order(Order::Enable {
+            group, host, wait, ..
+        }) => {
             let which = (&*group, host.as_deref());
             if wait.wait {
                 cli::enable::enable_when_passing(&state, which, wait.timeout)
             } else {
-                set_status(&state, which, Order::enable)
+                set_status(&state, which, |group| Order::enable(group, None))
             }
         }
         Task::Order(order) => send(order.plain()),

@@ -80,6 +80,11 @@ fn run(
     for group in finish_step(process, &mut wait, Step::AwaitUp, groups)? {
         let (name, waited) = (escaped(&group.handle), wait.waited());
         print(&format!("group {name} is Up after {waited}"));
+        if group.lacks_leader {
+            print(
+                "  warning: this node has no leader, so other nodes may still keep the group out",
+            );
+        }
     }
     Ok(())
 }
@@ -123,17 +128,20 @@ fn enable(
 ) -> Result<Vec<Comeback>, Failure> {
     let give_orders = || {
         for group in groups {
-            process.order(Order::enable(group.handle.clone()).into())?;
+            let order = Order::enable(group.handle.clone(), Some(group.begun.stick_id));
+            process.order(order.into())?;
         }
         ask_again(process, groups)
     };
-    let mut answer = give_orders().ok();
-    loop {
-        match answer {
-            Some(groups) => return Ok(groups),
-            None => answer = wait.poll(give_orders)?,
-        }
+    print(&format!(
+        "{}: all checks have passed; enabling",
+        wait.waited()
+    ));
+    let mut result = give_orders();
+    while result.is_err() && !wait.has_timed_out() {
+        result = wait.poll(give_orders)?.map_or(result, Ok);
     }
+    result
 }
 
 fn ask(

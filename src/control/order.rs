@@ -121,6 +121,11 @@ pub(crate) enum Order {
         #[command(flatten)]
         #[serde(skip)]
         wait: EnableWait,
+        /// The id by which the stick table refers to the group. If it is set, it selects the group,
+        /// because a reload earlier in the queue may give the number in `group` to another group.
+        #[arg(skip)]
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        stick_id: Option<u32>,
     },
     /// `tcpffee sticks remove`: remove a client's stick from the stick table.
     #[command(skip)]
@@ -182,11 +187,12 @@ pub(crate) struct Draft {
 
 impl Order {
     /// Creates the command that enables one group.
-    pub fn enable(group: String) -> Order {
+    pub fn enable(group: String, stick_id: Option<u32>) -> Order {
         Order::Enable {
             group,
             host: None,
             wait: EnableWait::default(),
+            stick_id,
         }
     }
 

@@ -473,7 +473,7 @@ fn an_order_reaches_the_supervisor_as_it_was_given() {
             group: group(),
             keep: true,
         },
-        Order::enable(group()),
+        Order::enable(group(), None),
         Order::SticksRemove {
             key: "::1/a\\x00".to_owned(),
         },
@@ -524,7 +524,7 @@ fn the_protocol_is_the_one_of_released_versions() {
             r#"{"disable":{"group":"birch"}}"#,
         ),
         (
-            Order::enable(group()).into(),
+            Order::enable(group(), None).into(),
             r#"{"enable":{"group":"birch"}}"#,
         ),
         (remove.into(), r#"{"sticks_remove":{"key":"::1"}}"#),

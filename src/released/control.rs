@@ -30,7 +30,7 @@ mirror! {
         Stop,
         Drain { group: String, keep: bool },
         Disable { group: String, keep: bool; not host },
-        Enable { group: String; not host; not wait },
+        Enable { group: String; not host; not wait; not stick_id },
         SticksRemove { key: String },
         SticksMove { key: String, group: String, close: bool },
         ConnectionsClose(filter: ConnectionsFilter),

@@ -24,6 +24,8 @@ pub(crate) struct Comeback {
     pub not_up: Option<String>,
     /// Whether the configuration, an order or a hold keeps the group out.
     pub is_kept_out: bool,
+    /// Whether this node belongs to a cluster, but cannot pass orders on to the other nodes now.
+    pub lacks_leader: bool,
 }
 
 impl Statistics {
@@ -43,6 +45,8 @@ impl Statistics {
                 at: self.sources.clock.now(),
             },
         };
+        let cluster = self.sources.cluster.as_ref();
+        let lacks_leader = cluster.is_some_and(|it| !it.node.has_lease());
         let Some(group) = generation.groups.of_stick(StickId(begun.stick_id)) else {
             let removed = Some("it is not configured any more".to_owned());
             return Ok(Comeback {
@@ -52,6 +56,7 @@ impl Statistics {
                 not_passed: removed.clone(),
                 not_up: removed,
                 is_kept_out: true,
+                lacks_leader,
             });
         };
         let checks = self.sources.health.awaited_checks(group, begun.at);
@@ -77,6 +82,7 @@ impl Statistics {
             not_passed: in_brief(&not_passed),
             not_up,
             is_kept_out,
+            lacks_leader,
         })
     }
 }

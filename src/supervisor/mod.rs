@@ -40,8 +40,8 @@ use crate::control::pid_file::PidFile;
 use crate::control::{ControlSocket, Reply, WITNESS_REFUSAL};
 use crate::evacuation::Evacuation;
 
-use crate::groups::Status;
 use crate::groups::saved_groups::GroupUpdate;
+use crate::groups::{Status, StickId};
 use crate::health::{Health, Plan};
 use crate::net::resolve::Resolver;
 use crate::proxy::Proxy;
@@ -220,7 +220,9 @@ impl Supervisor {
             Order::Disable { group, keep, .. } => {
                 answer(reply, self.set_status(group, Status::Disabled, *keep))
             }
-            Order::Enable { group, .. } => answer(reply, self.set_status(group, Status::Up, false)),
+            Order::Enable {
+                group, stick_id, ..
+            } => answer(reply, self.enable(group, *stick_id)),
             Order::SticksRemove { key } => answer(reply, self.remove_stick(key)),
             Order::SticksMove { key, group, close } => {
                 answer(reply, self.move_stick(key, group, *close))
@@ -228,6 +230,17 @@ impl Supervisor {
             Order::ConnectionsClose(filter) => answer(reply, self.close_connections(filter)),
         }
         ControlFlow::Continue(())
+    }
+
+    /// Enables the group that has `stick_id`, or else the group that `wanted` names.
+    fn enable(&mut self, wanted: &str, stick_id: Option<u32>) -> Result<Report, String> {
+        let Some(stick_id) = stick_id else {
+            return self.set_status(wanted, Status::Up, false);
+        };
+        let generation = self.proxy.in_force();
+        let group = generation.groups.of_stick(StickId(stick_id));
+        let group = group.ok_or_else(|| format!("group {wanted} is not configured any more"))?;
+        self.set_status(&group.id.to_string(), Status::Up, false)
     }
 
     fn set_status(&mut self, group: &str, status: Status, keep: bool) -> Result<Report, String> {

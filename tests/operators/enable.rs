@@ -1,11 +1,14 @@
 //! `tcpffee enable --wait`.
 
+use std::io::Write;
+use std::os::unix::net::UnixStream;
 use std::process::{Child, Command, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process};
+use serde_json::{Value, json};
 
 use super::{expect, words};
-use crate::layouts::{Site, in_both_layouts};
+use crate::layouts::{PORT, Site, greet, in_both_layouts};
 use crate::support::cluster::network;
 use crate::support::health::http;
 use crate::support::proxy::{self, CommandOutput};
@@ -264,6 +267,56 @@ fn it_goes_on_across_an_upgrade_and_ends_if_the_group_is_removed() {
     waiting.ends(1, &["not configured any more"]);
 }
 
+#[test]
+fn a_reload_that_renumbers_the_groups_does_not_redirect_the_order() {
+    let mut scene = Drained::with(|block, settings| {
+        let settings = settings.check(0, &http(SLOW_TO_FALL));
+        settings.group(1, block.backend(1))
+    });
+    scene.run("disable 1 --keep", 0, &[]);
+    let before = request(
+        &scene.proxy,
+        &json!({ "comeback": { "group": "0", "begun": null } }),
+    );
+    let swapped = Settings::new(&scene.block)
+        .group(0, scene.block.backend(1))
+        .group(1, scene.block.backend(0))
+        .check(1, &http(SLOW_TO_FALL));
+    scene.proxy.reload_ok(&swapped);
+    assert_eq!(scene.statuses(), ["Disabled", "Draining"]);
+    let stick_id = &before["data"]["begun"]["stick_id"];
+    request(
+        &scene.proxy,
+        &json!({ "enable": { "group": "0", "stick_id": stick_id } }),
+    );
+    assert_eq!(scene.statuses(), ["Disabled", "Up"]);
+}
+
+/// Sends one command to the control socket, as `enable --wait` does, and returns the response.
+fn request(proxy: &Proxy, command: &Value) -> Value {
+    let stream = UnixStream::connect(proxy.state().pid_path().with_extension("sock")).unwrap();
+    writeln!(&stream, "{}", json!({ "command": command })).unwrap();
+    serde_json::from_reader(stream).unwrap()
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_node_without_its_peer_enables_the_group_and_warns() {
+    let mut site = Site::new(&[1, 2]);
+    let _server = site.server(0, &[PORT], greet);
+    site.start("ports = 5290\nservers = '$0'\nhealthchecks = [{ interval = 1, timeout = 1 }]");
+    let group = network::server(0);
+    site.expect(&format!("drain {group} --keep"), &[]);
+    site.cluster.kill(&[1]);
+    eventually("node 2 has no leader", || {
+        site.page_of(2, "health")["reasons"]
+            .to_string()
+            .contains("leader")
+    });
+    let parts = ["is Up after", "warning: this node has no leader"];
+    site.expect(&format!("enable {group} --wait"), &parts);
+}
+
 in_both_layouts! {
     a_held_group_comes_back_through_any_proxy,
 }
@@ -272,7 +325,7 @@ fn a_held_group_comes_back_through_any_proxy(mut site: Site) {
     let start = || HealthServer::start(network::server(0));
     let server = site.cluster.network.servers.run(start);
     site.start(
-        "ports = 5290\nexpiration = 60\ngroups.1.portmap = '$1'\n[groups.0]\nportmap = '$0'\n\
+        "ports = 5290\ngroups.1.portmap = '$1'\n[groups.0]\nportmap = '$0'\n\
          healthchecks = [{ port = 8080, http_target = '/', interval = 1, timeout = 1, fall = 2, \
          rise = 'manual', fall_action = 'Disabled' }]",
     );

@@ -89,11 +89,11 @@ in_both_layouts! {
 fn every_node_stays_ready(mut site: Site) {
     let _server = site.server(0, &[PORT], greet);
     site.start(&format!(
-        "expiration = 60\nservices.shop = {{ ports = {PORT}, servers = '$0' }}\n\
+        "services.shop = {{ ports = {PORT}, servers = '$0' }}\n\
          services.batch = {{ ports = {SECOND}, servers = '$0' }}"
     ));
     let file = format!(
-        "expiration = 60\nservices.shop = {{ ports = {PORT}, servers = '$0' }}\n\
+        "services.shop = {{ ports = {PORT}, servers = '$0' }}\n\
          services.batch = {{ ports = {SECOND}, servers = [] }}"
     );
     let config = super::cluster::config(site.peers, &file);
