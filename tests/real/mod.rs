@@ -1,5 +1,6 @@
 //! Real programs behind the proxy and in front of it, one file each.
 
+mod ansible;
 mod check_examples;
 mod health;
 mod https_checks;
