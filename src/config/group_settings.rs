@@ -147,8 +147,8 @@ settings! {
         ///
         /// Choose `"reset"` if a broken server may keep its connections open.
         on_disabled: OnDisabled = Choice(OnDisabled::WORDS), Toml(r#""keep""#), r#""reset""#, Live, scope Inherited;
-        /// Reset a group's connections after it has been Draining for this long, even if a health
-        /// check is the cause.
+        /// Reset a group's connections after it has been Draining for this long, even if a failing
+        /// check made it Draining.
         drain_timeout: Option<Duration> = seconds(1, YEAR_MS), Unset("none"), "3600", Live, scope Inherited;
         /// Overrides the service's `udp_timeout` for this group.
         udp_timeout: Option<Duration> =

@@ -44,7 +44,7 @@ settings! {
         /// Number of consecutive failures after which the check is failing.
         fall: u32 = integer(1, 1000), Toml("3"), "2", Live;
         /// Number of consecutive successes after which the check is passing again. With `"manual"`,
-        /// a server that has passed and then fails stays out of service until `tcpffee enable`.
+        /// a server that fails after it has once passed stays out until `tcpffee enable`.
         ///
         /// A server that comes back too early does more harm than one that comes back late. If no
         /// group of the service is Up, one success usually brings a group back.

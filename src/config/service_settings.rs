@@ -84,13 +84,13 @@ settings! {
         ///
         /// `balance = "least-sticks"` then acts as round robin.
         sticky: bool = Bool, Toml("true"), "false", NewConnections, scope Own;
-        /// Move clients away from a backup group when a main group or a backup with a lower number
+        /// Move clients off a backup group when a main group, or one with a lower `backup` number,
         /// is Up again, see docs/SERVICES.md.
         ///
         /// A client moves back with its next connection after all its open connections have ended.
         /// With `key = "everybody"`, open connections are reset first.
         failback: bool = Bool, Toml("false"), "true", Live, scope Own;
-        /// Refuse a client if groups are reserved for it (by `clients`) but all of them are
+        /// Refuse a client that is listed in a group's `clients` if every group that lists it is
         /// unavailable. Also refuse a client whose key has not arrived within
         /// `first_message_timeout`.
         ///

@@ -76,8 +76,8 @@ settings! {
         /// either value, the service with the most sticks loses one if another service needs room.
         stick_table_full: StickTableFull =
             Choice(StickTableFull::WORDS), Toml(r#""evict""#), r#""refuse""#, Live;
-        /// Maximum time until a changed stick is safe from a power loss. It applies to a standalone
-        /// node, and to a node that serves alone.
+        /// Maximum time until a changed stick is synced to disk, on a node that is standalone or
+        /// serves alone.
         ///
         /// A crash of the process loses at most 0.1 s of changes, because they go to a journal file
         /// at once. During an upgrade on a slow disk, a crash can lose 10 s.
@@ -144,8 +144,8 @@ settings! {
         /// For a pair behind one virtual IP, set 0.3, see docs/PAIR.md. Otherwise keep it longer than
         /// an election takes.
         no_quorum_after: Duration = seconds(100, HOUR_MS), Toml("3"), "5", Live;
-        /// After this node has held a virtual IP for this long, it resets the TCP connections that
-        /// the previous holder had on that IP. `"never"` switches these resets off.
+        /// How long a node waits after taking over a virtual IP before it resets the TCP
+        /// connections that the previous node left open. `"never"` disables these resets.
         ///
         /// If the address returns sooner, idle connections continue. With a longer time, servers
         /// keep the licences and locks of dead connections longer after a power loss.

@@ -36,25 +36,25 @@ const SECTIONS: &[(&str, &str, &str)] = &[
         "groups.N.portmap",
         "Groups",
         "Up to 4,096 groups, with at most 1,000,000 targets together. N of `[groups.N]` is a name, or \
-         a number up to 4294967295. A group that gets another number keeps its clients.",
+         a number up to 4294967295. If you renumber a group, it keeps its clients.",
     ),
     (
         "groups.N.healthchecks[].fall",
         "Health checks",
-        "The keys of `[[healthchecks]]` and of up to 64 `[[groups.N.healthchecks]]`, see docs/HEALTH_CHECKS.md. An \
-         empty check connects every five seconds. Without checks, a dead server keeps its clients.",
+        "The keys of `[[healthchecks]]` and of up to 64 `[[groups.N.healthchecks]]`, see docs/HEALTH_CHECKS.md. A \
+         check without keys connects every five seconds. Without checks, a dead server keeps its clients.",
     ),
     ("stats_bind_socket", "Statistics", ""),
     (
         "raft_bind_addr",
         "Cluster",
         "Up to 64 tables `[[peers]]`, one for each node including this one, see docs/CLUSTER.md. \
-         Without any, the node is standalone; changing that needs a restart.",
+         Without any, the node is standalone. Switching between standalone and cluster needs a restart.",
     ),
 ];
 
 const SERVICES: &str = "Up to 256 tables `[services.NAME]`, see docs/SERVICES.md. Each has its own OWN. \
-    These default to the top level: INHERITED.";
+    Unless it sets them, it inherits these from the top level: INHERITED.";
 
 /// Title, remark and keys of each section.
 fn sections() -> impl Iterator<Item = (&'static str, String, Vec<Key>)> {

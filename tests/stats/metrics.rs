@@ -228,9 +228,9 @@ const HEAD: &str = "\
 ## What to monitor
 
 1. **The [health page](STATISTICS.md#apiv1health) of each node.** Alert on status 503, or if it does not answer. Do not route traffic
-   by it, because all nodes can be unhealthy and still serve.
+   by this page, because all nodes can be unhealthy and still serve.
 2. **Its `warnings`,** such as a failed server or a nearly full table. They leave the status at 200.
-3. **Each server, by a [health check](HEALTH_CHECKS.md).** Without one, the health page stays at 200 while all servers are dead, and only warns.
+3. **Each server, by a [health check](HEALTH_CHECKS.md).** Without checks, dead servers cause only a warning, never status 503.
 
 With Prometheus, load `alerts.yml` from `/usr/share/doc/tcpffee/examples/` (in the source, `packaging/monitoring/`). Its rules cover
 failed servers and connections, limits, reloads, saves and the cluster. `grafana-dashboard.json` is beside it.
@@ -256,7 +256,7 @@ address,** so let a firewall admit only Prometheus. If Prometheus uses a public 
 ## All metrics
 
 - Counters begin at 0 with the process. They continue over reloads, and most continue over upgrades.
-- Only groups of a named service have the label `service`. A numbered group has the label `name` only in `tcpffee_group_status`.
+- Only groups of a named service have the label `service`. For `[groups.1]` and other numbered groups, only `tcpffee_group_status` has the label `name`.
 - A metric has series for at most 1,000 ports, targets or groups. The rest, and removed groups, are summed under the label value `other`.
 - The group `none` stands for connections that ended before they had a group.
 - A standalone node has no `tcpffee_raft_*` and `tcpffee_cluster_*`.

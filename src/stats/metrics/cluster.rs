@@ -33,7 +33,7 @@ const RAFT: &[Metric<RaftGroup>] = &[
     ),
     gauge(
         "tcpffee_raft_trouble",
-        "Whether something is wrong on this node; /api/v1/raft says what.",
+        "Whether this node has a Raft problem; /api/v1/raft describes it.",
         |group, out| out.value(group.trouble.is_some()),
     ),
     gauge(
@@ -68,12 +68,12 @@ const RAFT: &[Metric<RaftGroup>] = &[
     ),
     gauge(
         "tcpffee_raft_command_version",
-        "The newest version of commands that all members understand.",
+        "Newest format of log commands that all nodes support.",
         |group, out| out.value(u64::from(group.version)),
     ),
     gauge(
         "tcpffee_raft_conflicts",
-        "Nodes that refuse each other; /api/v1/raft says why.",
+        "Nodes that reject this node or are rejected by it; /api/v1/raft says why.",
         |group, out| out.value(group.conflicts.len() as u64),
     ),
     counter(
@@ -118,7 +118,7 @@ const RAFT: &[Metric<RaftGroup>] = &[
     ),
     gauge(
         "tcpffee_raft_proposals_waiting",
-        "Waiting proposals: to_send are this node's, at_leader are those of all nodes while this node leads.",
+        "Waiting proposals: to_send counts this node's; at_leader counts all nodes', only on the leader.",
         |group, out| {
             out.add(&[("queue", "to_send")], group.proposals_waiting);
             out.add(&[("queue", "at_leader")], group.proposals_at_leader);
@@ -190,7 +190,7 @@ const NODE: &[Metric<ClusterNode>] = &[
     ),
     gauge(
         "tcpffee_cluster_operations_waiting",
-        "Operations that wait to be proposed.",
+        "Stick table operations not yet sent to the leader.",
         |node, out| out.value(node.operations_waiting),
     ),
     gauge(
@@ -200,7 +200,7 @@ const NODE: &[Metric<ClusterNode>] = &[
     ),
     gauge(
         "tcpffee_cluster_records",
-        "Sticks for which this node has newer information than its stick table.",
+        "Clients for which this node tracks open connections or activity not yet reported to the cluster.",
         |node, out| out.value(node.records),
     ),
     gauge(
@@ -220,7 +220,7 @@ const NODE: &[Metric<ClusterNode>] = &[
     ),
     gauge(
         "tcpffee_cluster_fences",
-        "Changes that all nodes must know before the clients concerned get a new group.",
+        "Changes, such as disabling a group, that may not have reached every node yet; the affected clients wait.",
         |node, out| out.value(node.agreed.fences),
     ),
     counter(
@@ -235,7 +235,7 @@ const NODE: &[Metric<ClusterNode>] = &[
     ),
     counter(
         "tcpffee_cluster_alone_assignments_total",
-        "Clients assigned to a group without a leader (no_quorum).",
+        "Clients that this node assigned while no leader answered (no_quorum).",
         |node, out| out.value(node.counts.alone),
     ),
     counter(
@@ -245,22 +245,22 @@ const NODE: &[Metric<ClusterNode>] = &[
     ),
     counter(
         "tcpffee_cluster_renewals_total",
-        "Sticks renewed after activity, acknowledged by the cluster.",
+        "Sticks that the cluster renewed after activity.",
         |node, out| out.value(node.counts.renewals),
     ),
     counter(
         "tcpffee_cluster_holds_total",
-        "Sticks kept for open connections, acknowledged by the cluster.",
+        "Sticks that the cluster kept from expiring during open connections.",
         |node, out| out.value(node.counts.holds),
     ),
     counter(
         "tcpffee_cluster_releases_total",
-        "Sticks released after the last connection ended, acknowledged by the cluster.",
+        "Sticks that may expire again because their last connection ended.",
         |node, out| out.value(node.counts.releases),
     ),
     counter(
         "tcpffee_cluster_entries_lost_total",
-        "Sticks that the cluster did not have any more when this node reported activity.",
+        "How often this node reported a client's activity, but the cluster had already removed the client's stick.",
         |node, out| out.value(node.counts.lost),
     ),
     counter(
@@ -285,7 +285,7 @@ const NODE: &[Metric<ClusterNode>] = &[
     ),
     gauge(
         "tcpffee_cluster_member_present",
-        "Whether a node has reported recently, so that it counts for the status of groups.",
+        "Whether a node was reachable recently; only then does its file affect the groups' status.",
         |node, out| {
             for member in &node.agreed.members {
                 out.add(&[("member", &member.node)], member.present);

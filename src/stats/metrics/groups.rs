@@ -72,7 +72,7 @@ const GROUPS: &[Metric<Snapshot>] = &[
     ),
     gauge(
         "tcpffee_group_max_connections",
-        "Most connections of a group (max_connections), if it is limited.",
+        "Limit on a group's connections (max_connections), if set.",
         |node, out| by_group(node, out, |group| group.max_connections),
     ),
     gauge(

@@ -51,7 +51,7 @@ pub const METRICS: &[Metric<Snapshot>] = &[
     ),
     gauge(
         "tcpffee_last_reload_success_timestamp_seconds",
-        "When the last successful reload was, or the start, in seconds since 1970.",
+        "Unix time of the last successful reload, or else of the start.",
         |node, out| out.value(unix_seconds(node.overview.reloads.last_success)),
     ),
     gauge(
@@ -71,7 +71,7 @@ pub const METRICS: &[Metric<Snapshot>] = &[
     ),
     gauge(
         "tcpffee_max_connections",
-        "Most open connections (max_connections).",
+        "Limit on open connections (max_connections).",
         |node, out| out.value(node.overview.totals.max_connections),
     ),
     counter(
@@ -110,7 +110,7 @@ pub const METRICS: &[Metric<Snapshot>] = &[
     ),
     counter(
         "tcpffee_udp_datagrams_dropped_total",
-        "Datagrams dropped because they were refused or a queue was full.",
+        "Datagrams dropped because their session was refused or a queue was full.",
         |node, out| out.value(node.overview.totals.udp.datagrams_dropped),
     ),
     gauge(
@@ -120,7 +120,7 @@ pub const METRICS: &[Metric<Snapshot>] = &[
     ),
     gauge(
         "tcpffee_max_held_bytes",
-        "Most bytes buffered for slow receivers (max_buffered_bytes).",
+        "Limit on buffered bytes (max_buffered_bytes).",
         |node, out| out.value(node.overview.totals.max_buffered_bytes),
     ),
     counter(
@@ -135,7 +135,7 @@ pub const METRICS: &[Metric<Snapshot>] = &[
     ),
     counter(
         "tcpffee_client_rates_forgotten_total",
-        "Clients whose connection rate was forgotten early because there were too many clients (max_new_connections_per_second_per_client).",
+        "Clients whose count for max_new_connections_per_second_per_client was dropped early because too many clients were tracked.",
         |node, out| out.value(node.overview.totals.client_rates_forgotten),
     ),
     gauge(
@@ -145,7 +145,7 @@ pub const METRICS: &[Metric<Snapshot>] = &[
     ),
     gauge(
         "tcpffee_stick_max_entries",
-        "Most sticks (stick_table_max_entries).",
+        "Limit on sticks (stick_table_max_entries).",
         |node, out| out.value(node.overview.sticks.max_entries),
     ),
     counter(
@@ -165,7 +165,7 @@ pub const METRICS: &[Metric<Snapshot>] = &[
     ),
     counter(
         "tcpffee_stick_moves_total",
-        "New sticks moved to another group because the first one was full, could not be connected, or cannot serve the client (transparent).",
+        "New clients moved because their first group was full, unreachable, or unable to answer their address (transparent).",
         |node, out| out.value(node.overview.sticks.moves),
     ),
     counter(
@@ -198,7 +198,7 @@ pub const METRICS: &[Metric<Snapshot>] = &[
     ),
     counter(
         "tcpffee_stick_journal_failures_total",
-        "Journals of the stick table that could not be created or written.",
+        "Failures to create or write the stick table's journal.",
         |node, out| out.value(node.overview.saves.journal_failures),
     ),
     counter(
@@ -218,7 +218,7 @@ pub const METRICS: &[Metric<Snapshot>] = &[
     ),
     gauge(
         "process_max_fds",
-        "Most open descriptors of the process.",
+        "Limit on open descriptors.",
         |node, out| out.value(node.overview.process.max_descriptors),
     ),
     gauge("process_threads", "Threads of the process.", |node, out| {
@@ -231,7 +231,7 @@ pub const METRICS: &[Metric<Snapshot>] = &[
     ),
     gauge(
         "process_start_time_seconds",
-        "When the process started, in seconds since 1970.",
+        "Unix time at which the process started.",
         |node, out| out.value(unix_seconds(node.overview.started)),
     ),
 ];
