@@ -120,7 +120,7 @@ pub(crate) enum Order {
         host: Option<String>,
         #[command(flatten)]
         #[serde(skip)]
-        wait: EnableWait,
+        wait: Box<EnableWait>,
         /// The id by which the stick table refers to the group. If it is set, it selects the group,
         /// because a reload earlier in the queue may give the number in `group` to another group.
         #[arg(skip)]
@@ -191,7 +191,7 @@ impl Order {
         Order::Enable {
             group,
             host: None,
-            wait: EnableWait::default(),
+            wait: Box::default(),
             stick_id,
         }
     }
