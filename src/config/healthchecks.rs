@@ -67,8 +67,8 @@ settings! {
             by timeout(table, interval);
         /// Port to check instead of the targets' own ports. Not for Unix sockets.
         port: Option<u16> =
-            PORT, Unset("the group's single ports, or all ports if it has only ranges"), "8080",
-            Live;
+            PORT, Unset("each port that is not part of a range; if there are only ranges, all their ports"),
+            "8080", Live;
         /// Version of the PROXY protocol header that the check sends first.
         send_proxy: CheckHeader =
             Choice(SEND_PROXY), Unset("that of the group; off if `port` is set, but see `send_proxy_ports`"), r#""v1""#,

@@ -33,6 +33,8 @@ root root 644 /usr/share/doc/tcpffee/examples/dns.toml
 root root 644 /usr/share/doc/tcpffee/examples/freeradius.toml
 root root 644 /usr/share/doc/tcpffee/examples/ftp.toml
 root root 644 /usr/share/doc/tcpffee/examples/grafana-dashboard.json
+root root 644 /usr/share/doc/tcpffee/examples/install-config.yml
+root root 644 /usr/share/doc/tcpffee/examples/rolling-release.yml
 root root 644 /usr/share/doc/tcpffee/examples/keepalived.conf
 root root 644 /usr/share/doc/tcpffee/examples/mosquitto.toml
 root root 644 /usr/share/doc/tcpffee/examples/movable.conf
