@@ -36,7 +36,7 @@ enum Exclusion {
     /// rejoin, if the new node has not reported the client yet.
     NotSharedYet,
     /// A lone node and a majority gave the client different groups, and the majority's group wins.
-    /// That is rule 2 of "When the other nodes return" in CLUSTER.md.
+    /// CLUSTER.md describes this outcome in "When the other nodes return".
     MajorityWins,
     /// The node restarted between `sticks remove` and its rejoin. Removals are not saved, so the log's old
     /// stick can come back. That takes two faults, and cuts no connection.
