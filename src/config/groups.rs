@@ -1,15 +1,14 @@
 //! Reads the groups of a service from its tables `[groups.N]` and `[groups.NAME]` and from
-//! `servers`. Also creates the groups for the addresses that `discover` finds.
+//! `servers`, and the template group for `discover`.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
-use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use super::addresses::{Host, TargetAddr};
 use super::certificates::CertificateFiles;
 use super::client_key::{ClientKey, ClientPattern};
 use super::group_checks::{check_group, warn_of_same_name, warn_of_same_server};
-use super::group_settings::{GroupId, GroupSettings, Origin, Presence};
+use super::group_settings::{GroupId, GroupSettings, Origin};
 use super::healthchecks::HealthCheck;
 use super::portmap::{Listened, Portmap};
 use super::scopes::{is_for_all_groups, is_for_all_groups_at_top};
@@ -18,7 +17,6 @@ use super::services::ServiceId;
 use super::settings::{ProcessSettings, tables};
 use super::slips;
 use super::table::{Entry, Table};
-use crate::util::stable_hash;
 
 /// The maximum number of groups in one configuration.
 pub(crate) const MAX_GROUPS: usize = 4096;
@@ -372,7 +370,7 @@ fn in_service<'a>(group: &Table<'a>, service: &Table<'a>, config: &ServiceSettin
 
 /// Returns the canonical spelling of a server's address or host name, so that equal servers compare
 /// equal.
-fn canonical_server(text: &str) -> String {
+pub(super) fn canonical_server(text: &str) -> String {
     match (Host::parse(text), TargetAddr::parse(text)) {
         (Some(Host::Ip(ip)), _) => ip.to_canonical().to_string(),
         (_, Some(TargetAddr::Socket(address))) if !text.contains('%') => address.to_string(),
@@ -392,117 +390,12 @@ fn discovered<'a>(service: &Table<'a>, config: &ServiceSettings) -> Option<Sourc
     ))
 }
 
-/// Returns whether `text` is a valid value of `discover`: a host name, optionally with a port.
-pub(super) fn is_discoverable(text: &str) -> bool {
-    matches!(Host::parse(text), Some(Host::Name(_)))
-        || matches!(TargetAddr::parse(text), Some(TargetAddr::Name { .. }))
-}
-
-impl GroupSettings {
-    /// Creates the group for one discovered address, by copying this template group and replacing
-    /// its DNS name with `ip`.
-    fn at(&self, ip: IpAddr, presence: Presence) -> GroupSettings {
-        let mut group = self.clone();
-        for target in group
-            .targets
-            .firsts_mut()
-            .chain(group.udp_targets.firsts_mut())
-        {
-            *target = TargetAddr::Socket(SocketAddr::new(ip, target.port().unwrap_or_default()));
-        }
-        let port = group
-            .name
-            .as_deref()
-            .and_then(TargetAddr::parse)
-            .and_then(|it| it.port());
-        group.name =
-            Some(port.map_or(ip.to_string(), |port| SocketAddr::new(ip, port).to_string()));
-        group.origin = Origin::Discovered { ip, presence };
-        group
-    }
-}
-
-/// The lowest group id that is derived from a hash of the group's service and name. Derived ids are
-/// the same on all nodes.
-const FIRST_DERIVED_ID: u32 = 1 << 31;
-
-/// Returns the candidate ids for a group whose name has this hash. The caller takes the first id
-/// that is free. `u32::MAX` is left out, because it marks a removed group.
-pub(crate) fn derived_ids(hash: u64) -> impl Iterator<Item = u32> {
-    let ids = FIRST_DERIVED_ID..u32::MAX;
-    let first = ids.start + (hash % u64::from(ids.end - ids.start)) as u32;
-    (first..ids.end).chain(ids)
-}
-
-impl GroupId {
-    /// Returns whether this id is in the range of ids that are hashed from group names. The file
-    /// may also use such a number explicitly.
-    pub(crate) fn may_be_derived(self) -> bool {
-        self.0 >= FIRST_DERIVED_ID
-    }
-}
-
-/// Methods that find and add groups.
 impl ProcessSettings {
-    /// Returns a copy of these settings with one discovered group for each of `addresses`,
-    /// replacing all earlier discovered groups. An address is skipped if the file already has a
-    /// group of that name.
-    pub fn with_discovered(
-        &self,
-        addresses: impl Iterator<Item = (ServiceId, IpAddr, Presence)>,
-    ) -> ProcessSettings {
-        let mut config = self.clone();
-        config.groups.retain(|it| it.discovered_ip().is_none());
-        let named = |group: &GroupSettings| (group.service.id, group.name.clone());
-        let in_file: HashSet<_> = config.groups.iter().map(|it| named(it)).collect();
-        let groups = addresses.filter_map(|(service, ip, presence)| {
-            let group = self.group_model(service)?.at(ip, presence);
-            (!in_file.contains(&named(&group))).then_some(group)
-        });
-        config.add_groups(groups.collect());
-        config
-    }
-
-    /// Returns the template from which a service's discovered groups are copied, or `None` if the
-    /// service has no `discover`.
-    pub fn group_model(&self, service: ServiceId) -> Option<&GroupSettings> {
-        self.group_models.iter().find(|it| it.service.id == service)
-    }
-
     /// Returns a warning for each service that has ports, but only `servers = []`.
     pub fn warnings_without_servers(&self) -> impl Iterator<Item = String> {
         let services = self.services.iter();
         services
             .filter(|it| it.has_ports() && self.groups_and_model(it.id).next().is_none())
             .map(|it| format!("{}servers: {NO_SERVER}", it.prefix()))
-    }
-
-    /// Adds groups to the configuration, and derives ids for those without a number. The ids do not
-    /// depend on the order of the groups in the file.
-    fn add_groups(&mut self, mut groups: Vec<GroupSettings>) {
-        let mut taken: HashSet<GroupId> = self.groups.iter().map(|it| it.id).collect();
-        groups.sort_by_cached_key(|it| (!it.is_numbered(), it.service.id, it.name.clone()));
-        for mut group in groups {
-            if !group.is_numbered() {
-                let name = group.name.as_deref().unwrap_or_default();
-                let hash = stable_hash(&format!("group {} {name}", group.service.id.0));
-                let free = derived_ids(hash)
-                    .map(GroupId)
-                    .find(|id| !taken.contains(id));
-                group.id = free.expect("there are more ids than groups");
-            }
-            taken.insert(group.id);
-            self.groups.push(Arc::new(group));
-        }
-        self.groups.sort_by_key(|group| group.id);
-    }
-}
-
-impl ServiceSettings {
-    /// Returns the host name in the service's `discover` setting without its port, or `None` if
-    /// `discover` is not set.
-    pub fn discovered_name(&self) -> Option<String> {
-        let name = canonical_server(self.discover.as_deref()?);
-        Some(name.split(':').next()?.to_owned())
     }
 }

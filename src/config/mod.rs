@@ -22,8 +22,10 @@ mod choices; // settings with a fixed choice of words
 mod client_key; // what identifies the clients of a service
 mod defaults_file; // reads /etc/default/tcpffee
 mod diff; // what a reload changes
+mod discovered_groups; // creates the groups for the addresses that `discover` finds
 pub mod environment; // environment variables
 mod group_checks; // validates group settings that depend on each other
+mod group_ids; // derives the ids of groups from their names
 pub(crate) mod group_settings; // the settings of a group
 mod groups; // reads the groups from `[groups.N]`, `servers` and `discover`
 mod healthchecks; // the settings of a health check
@@ -71,9 +73,10 @@ pub(crate) use defaults_file::DefaultsWatch;
 pub(crate) use diff::changes;
 pub use diff::{Change, Changes};
 pub use environment::{Environment, MAX_SLICE_END};
+pub(crate) use group_ids::derived_ids;
 pub use group_settings::GroupId;
 pub(crate) use group_settings::{BackupRank, GroupSettings, Presence};
-pub(crate) use groups::{MAX_GROUPS, derived_ids};
+pub(crate) use groups::MAX_GROUPS;
 pub(crate) use healthchecks::KindOfCheck;
 pub use healthchecks::{HealthCheck, HttpCheck, TlsCheck};
 pub use http_answer::HttpStatuses;

@@ -22,7 +22,7 @@ use super::services::ServiceId;
 use super::settings::LONGEST_EXPIRATION;
 use super::table::Table;
 use super::value::{self, PerSecond, Setting, Show, Value};
-use super::{groups, lists};
+use super::{discovered_groups, lists};
 
 const PORTS: ValueType = other(
     "integer, string or array",
@@ -231,7 +231,8 @@ settings! {
         /// If a server's address leaves the name, its clients go elsewhere, unless they have an
         /// open connection. A failed lookup removes no server, see docs/SERVICES.md.
         discover: Option<String> =
-            text("a host name, with a port or without", groups::is_discoverable), Unset("none"),
+            text("a host name, with a port or without", discovered_groups::is_discoverable),
+            Unset("none"),
             r#""brokers.example.net""#, Live, scope Own;
     }
     and {
