@@ -14,6 +14,7 @@ use std::time::Duration;
 use serde_json::Value;
 use tempfile::TempDir;
 
+use crate::operators::expect;
 use crate::support::proxy::{CommandOutput, ProxyFiles, binary, subcommand};
 use crate::support::real::{self, User};
 use crate::support::{AddressBlock, Backend, Proxy, Settings, Traffic, client, eventually, http};
@@ -100,17 +101,6 @@ impl Ansible {
             text: String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned(),
         }
     }
-}
-
-#[track_caller]
-fn expect_success(output: &CommandOutput) {
-    assert_eq!(output.code, 0, "{}", output.text);
-}
-
-#[track_caller]
-fn expect_failure(output: &CommandOutput, reason: &str) {
-    assert_eq!(output.code, 2, "{}", output.text);
-    assert!(output.text.contains(reason), "{}", output.text);
 }
 
 fn group(statistics: SocketAddr, number: u8) -> Value {
@@ -231,7 +221,7 @@ impl Farm {
 fn a_good_release_loses_no_connection_and_stops_one_server_at_a_time() {
     let farm = Farm::start(&[SLOW_CHECK; 3], Release::Good);
     let traffic = farm.traffic();
-    expect_success(&farm.release(&[]));
+    expect(&farm.release(&[]), 0, &[]);
     traffic.finish();
     assert_eq!(farm.restarts(), [(0, 1), (1, 1), (2, 1)]);
     for group in [0, 1, 2].map(|number| farm.group(number)) {
@@ -247,7 +237,7 @@ fn a_broken_release_stops_at_the_first_server_also_when_repeated() {
     let traffic = farm.traffic();
     for _ in 0..2 {
         let output = farm.release(&["-e", "release_start_seconds=1"]);
-        expect_failure(&output, "refused");
+        expect(&output, 2, &["refused"]);
         assert_ne!(farm.group(0)["status"], "Up");
     }
     traffic.finish();
@@ -263,7 +253,7 @@ fn a_dead_server_is_released_first() {
     locked(&farm.servers)[1] = None;
     eventually("the server is out", || farm.group(1)["status"] != "Up");
     assert_ne!(farm.group(1)["sticks"], 0);
-    expect_success(&farm.release(&[]));
+    expect(&farm.release(&[]), 0, &[]);
     assert_eq!(farm.restarts(), [(1, 1), (0, 1)]);
 }
 
@@ -274,11 +264,11 @@ fn a_release_cuts_a_connected_client_only_if_allowed() {
     let (_, stream) = client::greet(farm.block.client(0), farm.block.listener(PORT))
         .expect("the client is served");
     let output = farm.release(&["-e", "release_drain_seconds=1"]);
-    expect_failure(&output, "is not empty");
+    expect(&output, 2, &["is not empty"]);
     client::exchange(&stream, b"hello").expect("the client is still connected");
 
     let output = farm.release(&["-e", "release_drain_seconds=1 release_cut_clients=true"]);
-    expect_success(&output);
+    expect(&output, 0, &[]);
     assert_eq!(farm.restarts(), [(0, 1)]);
     assert_eq!(farm.group(0)["status"], "Up");
 }
@@ -287,7 +277,7 @@ fn a_release_cuts_a_connected_client_only_if_allowed() {
 #[ignore = "needs ansible-core"]
 fn a_release_does_not_begin_if_a_server_has_no_check_that_counts() {
     let farm = Farm::start(&[SLOW_CHECK, "fall_action = 'Up'"], Release::Good);
-    expect_failure(&farm.release(&[]), "needs a health check");
+    expect(&farm.release(&[]), 2, &["needs a health check"]);
     assert_eq!(farm.restarts(), []);
     assert_eq!(farm.group(0)["status"], "Up");
 }
@@ -296,7 +286,7 @@ fn a_release_does_not_begin_if_a_server_has_no_check_that_counts() {
 #[ignore = "needs ansible-core"]
 fn a_release_in_check_mode_changes_nothing() {
     let farm = Farm::start(&[SLOW_CHECK], Release::NeverStarts);
-    expect_success(&farm.release(&["--check"]));
+    expect(&farm.release(&["--check"]), 0, &[]);
     assert_eq!(farm.restarts(), []);
     assert_eq!(farm.group(0)["status"], "Up");
 }
@@ -373,15 +363,15 @@ impl Node {
 fn a_file_is_reloaded_once_and_a_second_run_changes_nothing() {
     let node = Node::start();
     let (pid, new) = (node.pid(), node.settings.clone().group_set(0, "weight", 7));
-    expect_success(&node.install(&new, &["--check"]));
+    expect(&node.install(&new, &["--check"]), 0, &[]);
     assert!(node.has_file(&node.settings));
 
-    expect_success(&node.install(&new, ALLOW_RESTART));
+    expect(&node.install(&new, ALLOW_RESTART), 0, &[]);
     assert_eq!(node.group(0)["weight"], 7);
 
-    expect_success(&subcommand(&node.files, &["drain", "0"]));
+    expect(&subcommand(&node.files, &["drain", "0"]), 0, &[]);
     let again = node.install(&new, ALLOW_RESTART);
-    expect_success(&again);
+    expect(&again, 0, &[]);
     assert!(again.text.contains("changed=0"), "{}", again.text);
     assert_eq!(node.group(0)["status"], "Draining");
     assert_eq!(node.pid(), pid);
@@ -393,10 +383,14 @@ fn a_bad_file_stays_out_and_a_good_one_starts_a_stopped_proxy() {
     let node = Node::start();
     locked(&node.proxy).stop();
     let bad = node.settings.clone().group_set(0, "wieght", 7);
-    expect_failure(&node.install(&bad, &[]), "wieght");
+    expect(&node.install(&bad, &[]), 2, &["wieght"]);
     assert!(node.has_file(&node.settings));
 
-    expect_success(&node.install(&node.settings.clone().group_set(0, "weight", 7), &[]));
+    expect(
+        &node.install(&node.settings.clone().group_set(0, "weight", 7), &[]),
+        0,
+        &[],
+    );
     assert_eq!(node.group(0)["weight"], 7);
 }
 
@@ -405,11 +399,11 @@ fn a_bad_file_stays_out_and_a_good_one_starts_a_stopped_proxy() {
 fn a_file_that_needs_a_restart_waits_for_the_permission() {
     let node = Node::start();
     let (pid, new) = (node.pid(), node.settings.clone().set("workers", 1));
-    expect_failure(&node.install(&new, &[]), "tcpffee_allow_restart=true");
+    expect(&node.install(&new, &[]), 2, &["tcpffee_allow_restart=true"]);
     assert!(node.has_file(&new));
     assert_eq!(node.pid(), pid);
 
-    expect_success(&node.install(&new, ALLOW_RESTART));
+    expect(&node.install(&new, ALLOW_RESTART), 0, &[]);
     assert_ne!(node.pid(), pid);
 }
 
@@ -422,7 +416,7 @@ fn a_taken_port_leads_to_no_restart() {
     let for_reload = node.settings.clone().ports(&[PORT, 5290]);
     let for_restart = for_reload.clone().set("workers", 1);
     for new in [for_reload, for_restart] {
-        expect_failure(&node.install(&new, ALLOW_RESTART), ":5290");
+        expect(&node.install(&new, ALLOW_RESTART), 2, &[":5290"]);
         assert_eq!(node.pid(), pid);
     }
 }
@@ -437,7 +431,7 @@ fn the_first_node_of_a_pair_does_not_wait_for_the_second() {
         node.settings.text()
     ));
     let pair = pair.set("raft_bind_addr", own.to_string());
-    expect_success(&node.install(&pair, ALLOW_RESTART));
+    expect(&node.install(&pair, ALLOW_RESTART), 0, &[]);
     let status = subcommand(&node.files, &["status"]).text;
     assert!(status.contains("waiting for peer"), "{status}");
 }
