@@ -31,7 +31,7 @@ macro_rules! exit_codes {
 exit_codes! {
     Done = 0, "success";
     Refused = EXIT_FAILED,
-        "the configuration has errors, a request was refused, or `status`: the node is unhealthy";
+        "the configuration has errors, a request was refused, or `status` found the node unhealthy";
     Usage = 2, "wrong usage of the command line";
     CannotStart = 3,
         "could not start: a port is taken, another process uses the PID file or the state, ...";

@@ -130,8 +130,8 @@ settings! {
         drain: bool = Bool, Toml("false"), "true", Live, scope Own;
         /// Send no clients to the group. Its clients get another group when they next connect.
         disabled: bool = Bool, Toml("false"), "true", Live, scope Own;
-        /// Make the group a backup, which gets new clients only if no main group and no backup with
-        /// a lower number is available. `true` means 1.
+        /// Make the group a backup. It gets new clients only if all main groups and all
+        /// lower-numbered backups are unavailable. `true` means 1.
         ///
         /// Without `failback`, clients stay on the backup until their sticks expire, even if a main
         /// group has recovered.
@@ -168,7 +168,8 @@ settings! {
         /// Overrides the service's `udp_responses` for this group.
         udp_responses: Option<u32> =
             UDP_RESPONSES, Unset("the general `udp_responses`"), "2", NewConnections;
-        /// Which datagrams of a UDP session or check begin with the header of `send_proxy`.
+        /// Whether the PROXY protocol header precedes only the first datagram of a UDP session or
+        /// check, or every datagram.
         ///
         /// The protocol's specification, dnsdist, Unbound and PowerDNS need `"every"`. Servers that
         /// were written for nginx may need `"first"`.

@@ -348,15 +348,15 @@ const FILE: ValueType = text("the path of a file", is_path);
 settings! {
     /// The TLS settings of a health check: the keys that begin with `tls`.
     pub struct TlsCheck in "groups.N.healthchecks[].", read(table) {
-        /// Use TLS 1.2 or 1.3 for the check: for its `steps`, for its HTTP request, or for just a
-        /// handshake.
+        /// Use TLS 1.2 or 1.3 for the check's `steps` or HTTP request. A check with neither tests
+        /// only the handshake.
         is_on as "tls": bool = Bool, Toml("false"), "true", Live;
         /// Server name that is sent as SNI, expected in the certificate, and used as the default
         /// Host header.
         name as "tls_name": Option<String> =
             HOST, Unset("that of the Host header, else of the target"), r#""app.example.net""#, Live;
-        /// PEM file with the certificate authorities or self-signed certificates to trust, instead
-        /// of the system's. It is read at each reload.
+        /// PEM file that replaces the system's certificate authorities. It may have self-signed
+        /// certificates too. It is read at each reload.
         ///
         /// Use an absolute path that tcpffee can read. Without this key, the environment variables
         /// `SSL_CERT_FILE` and `SSL_CERT_DIR` can replace the system's authorities.

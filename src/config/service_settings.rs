@@ -79,20 +79,19 @@ settings! {
         /// If a reload changes a named service's key, all its clients are treated as new clients.
         key: Option<ClientKey> =
             other("string, table or array", EXPECTED_KEY),
-            Unset("`\"address\"`; at the top level, that of `TCPFFEE_KEY_TYPE`"), r#""mqtt-client-id""#, Restart, scope Own;
+            Unset("`\"address\"`; `TCPFFEE_KEY_TYPE` can change this default at the top level"), r#""mqtt-client-id""#, Restart, scope Own;
         /// With `false`, each connection is balanced by itself, and no client is remembered.
         ///
         /// `balance = "least-sticks"` then acts as round robin.
         sticky: bool = Bool, Toml("true"), "false", NewConnections, scope Own;
-        /// Move clients off a backup group when a main group, or one with a lower `backup` number,
-        /// is Up again, see docs/SERVICES.md.
+        /// Move clients off a backup group once a main group or a lower-numbered backup is Up
+        /// again, see docs/SERVICES.md.
         ///
         /// A client moves back with its next connection after all its open connections have ended.
         /// With `key = "everybody"`, open connections are reset first.
         failback: bool = Bool, Toml("false"), "true", Live, scope Own;
-        /// Refuse a client that is listed in a group's `clients` if every group that lists it is
-        /// unavailable. Also refuse a client whose key has not arrived within
-        /// `first_message_timeout`.
+        /// Refuse a client if all groups that list it in `clients` are unavailable. Also refuse a
+        /// client whose key has not arrived within `first_message_timeout`.
         ///
         /// By default, such clients go to other groups. Set this if other groups cannot serve them,
         /// for example because they host different sites.
@@ -116,7 +115,7 @@ settings! {
         first_message_ports: Option<Vec<u16>> =
             other("array", r#"a list of listened ports and ranges such as "6000-6099", each port once"#),
             Unset("all ports"), "[5280]", NewConnections, scope Own;
-        /// Ports whose connections get the header of `send_proxy`. FTP servers expect it on the
+        /// Ports on which `send_proxy` sends its header. FTP servers expect the header on the
         /// control connection only.
         ///
         /// A health check sends the header if it connects to the target of one of these ports.
@@ -198,8 +197,8 @@ settings! {
         accept_proxy_from: Vec<IpNetwork> =
             list(256, r#"a network such as "10.0.0.0/8", or a list of them"#), Empty("[]", "none"),
             r#"["10.0.0.0/8", "2001:db8::/32"]"#, NewConnections;
-        /// Load balancers that may send a PROXY protocol header, but need not. This list takes
-        /// precedence over `accept_proxy_from`.
+        /// Load balancers whose PROXY protocol header is optional. This list takes precedence over
+        /// `accept_proxy_from`.
         ///
         /// If a listed load balancer sends no header, its clients can send their own and pretend to
         /// have any address.

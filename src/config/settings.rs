@@ -67,8 +67,8 @@ settings! {
         /// `tcpffee status` warns before the table is full. docs/PERFORMANCE.md has the memory that
         /// a stick takes.
         stick_table_max_entries: usize = integer(1, 1_000_000_000), Toml("1000000"), "200000", Live;
-        /// What happens to a new client when the stick table is full: it is reset, or a stick
-        /// without open connections is evicted.
+        /// What tcpffee does for a new client when the stick table is full: reset the client, or
+        /// evict a stick without open connections.
         ///
         /// The order of eviction protects regular clients from a port scan. Clients that never had
         /// data in both directions are evicted first. Clients that came back after a pause of 1 s
@@ -76,8 +76,8 @@ settings! {
         /// either value, the service with the most sticks loses one if another service needs room.
         stick_table_full: StickTableFull =
             Choice(StickTableFull::WORDS), Toml(r#""evict""#), r#""refuse""#, Live;
-        /// Maximum time until a changed stick is synced to disk, on a node that is standalone or
-        /// serves alone.
+        /// Maximum time until a changed stick is synced to disk. It applies if the node is
+        /// standalone or serves alone.
         ///
         /// A crash of the process loses at most 0.1 s of changes, because they go to a journal file
         /// at once. During an upgrade on a slow disk, a crash can lose 10 s.
@@ -89,13 +89,14 @@ settings! {
         /// if other nodes take the new clients. Connections to an address that this host has lost
         /// are cut at once.
         shutdown_grace: Duration = seconds(0, DAY_MS), Toml("30"), "300", Live;
-        /// How long a stopping node keeps serving while `/api/v1/ready` already says "not ready".
+        /// How long a stopping node keeps serving after `/api/v1/ready` has begun to report
+        /// "not ready".
         ///
         /// Behind another load balancer, set this a little above the time that its checks need to
         /// take a node out. `shutdown_grace` begins afterwards. An upgrade does not wait.
         shutdown_delay: Duration = seconds(0, DAY_MS), Toml("0"), "25", Live;
-        /// Accept connections that are addressed to other hosts and that the packet filter
-        /// redirects to tcpffee. Needs a capability, see docs/TRANSPARENT.md.
+        /// Accept connections to other hosts' addresses, if the packet filter redirects them to
+        /// tcpffee. Needs a capability, see docs/TRANSPARENT.md.
         transparent_listen: bool = Bool, Toml("false"), "true", Live;
         /// Address at which the dashboard, the API and the metrics are served. Anyone who can reach
         /// it can read the stick table.
@@ -133,8 +134,8 @@ settings! {
         /// second secret on the second line is accepted too, so that the secret can be replaced.
         peer_secret_file: Option<PathBuf> =
             text("the path of a file", is_path), Unset("none"), r#""/etc/tcpffee/peer_secret""#, Live;
-        /// What a node does without a leader: keep serving and assign new clients by a hash, or
-        /// refuse all new connections.
+        /// What a node does without a leader. With `"assign"`, it keeps serving, and gives new
+        /// clients a group by a hash. With `"refuse"`, it resets new connections.
         ///
         /// With `"assign"`, a client that reaches both sides of a divided network may get a
         /// different group on each side. A node that has never joined its cluster always refuses.
@@ -144,7 +145,7 @@ settings! {
         /// For a pair behind one virtual IP, set 0.3, see docs/PAIR.md. Otherwise keep it longer than
         /// an election takes.
         no_quorum_after: Duration = seconds(100, HOUR_MS), Toml("3"), "5", Live;
-        /// How long a node waits after taking over a virtual IP before it resets the TCP
+        /// After taking over a virtual IP, a node waits this long, and then resets the TCP
         /// connections that the previous node left open. `"never"` disables these resets.
         ///
         /// If the address returns sooner, idle connections continue. With a longer time, servers

@@ -39,8 +39,8 @@ macro_rules! variables {
 variables! {
     /// Path of the configuration file; `--config` takes precedence.
     CONFIG_PATH = "TCPFFEE_CONFIG_PATH", "path", "/etc/tcpffee/tcpffee.toml";
-    /// One folder for the files that the process writes. `--state` overrides it. A variable for a
-    /// single path, such as `TCPFFEE_PID_PATH`, overrides both.
+    /// One folder for all files that the process writes. `--state` overrides this variable. A
+    /// variable for a single path, such as `TCPFFEE_PID_PATH`, overrides both.
     STATE_DIR = "TCPFFEE_STATE_DIR", "path", "none";
     /// Path of the PID file. Without this variable or a state folder, commands first try the
     /// systemd unit's `/run/tcpffee/tcpffee.pid`.

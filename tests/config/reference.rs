@@ -83,7 +83,7 @@ fn with_healthchecks(key: &Key) -> Vec<Key> {
             example: "[{ interval = 2 }]",
             takes_effect: TakesEffect::Live,
             about: "Checks for every group of this service, in addition to a group's own. Named services do not \
-                    inherit those of the top level.",
+                    inherit the top level's checks.",
         });
     }
     keys

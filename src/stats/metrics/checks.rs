@@ -13,7 +13,7 @@ pub const METRICS: &[Metric<Snapshot>] = &[
     ),
     gauge(
         "tcpffee_check_observed_failing",
-        "Whether a health check is failing as this node sees it; in a cluster the nodes vote.",
+        "Whether a health check is failing on this node, whatever the cluster's vote is.",
         |node, out| by_check(node, out, |check| check.observation),
     ),
     gauge(
@@ -23,7 +23,7 @@ pub const METRICS: &[Metric<Snapshot>] = &[
     ),
     counter(
         "tcpffee_check_results_total",
-        "Results of a target's health checks; not_run means that this host could not make the check.",
+        "Results of a target's health checks; not_run means that this host could not run the check.",
         |node, out| {
             by_target(node, out, &[("result", "passed")], 3, |target| {
                 target.passed
@@ -38,7 +38,7 @@ pub const METRICS: &[Metric<Snapshot>] = &[
     ),
     histogram(
         "tcpffee_check_duration_seconds",
-        "How long passed and failed health checks took.",
+        "Duration of health checks, whether they passed or failed.",
         |node, out| {
             out.durations(&[("kind", "tcp")], &node.check_durations.tcp);
             out.durations(&[("kind", "http")], &node.check_durations.http);

@@ -9,7 +9,7 @@ use crate::stats::api::raft::{Raft, RaftGroup, RaftRole};
 const RAFT: &[Metric<RaftGroup>] = &[
     gauge(
         "tcpffee_raft_role",
-        "1 for this node's role in a Raft group, 0 for the others.",
+        "1 for this node's current role in a Raft group, 0 for the other roles.",
         |group, out| {
             for (role, name) in [
                 (RaftRole::Leader, "leader"),
@@ -73,7 +73,7 @@ const RAFT: &[Metric<RaftGroup>] = &[
     ),
     gauge(
         "tcpffee_raft_conflicts",
-        "Nodes that reject this node or are rejected by it; /api/v1/raft says why.",
+        "Peers that reject this node, or that this node rejects; /api/v1/raft says why.",
         |group, out| out.value(group.conflicts.len() as u64),
     ),
     counter(
@@ -103,7 +103,7 @@ const RAFT: &[Metric<RaftGroup>] = &[
     ),
     counter(
         "tcpffee_raft_proposals_unanswered_total",
-        "Proposed commands without an answer: timed out or refused.",
+        "Proposed commands that timed out or were refused.",
         |group, out| out.value(group.counts.unanswered),
     ),
     counter(
@@ -118,7 +118,7 @@ const RAFT: &[Metric<RaftGroup>] = &[
     ),
     gauge(
         "tcpffee_raft_proposals_waiting",
-        "Waiting proposals: to_send counts this node's; at_leader counts all nodes', only on the leader.",
+        "Waiting proposals. The queue to_send has this node's own. Only the leader has the queue at_leader, for all nodes.",
         |group, out| {
             out.add(&[("queue", "to_send")], group.proposals_waiting);
             out.add(&[("queue", "at_leader")], group.proposals_at_leader);
@@ -126,7 +126,7 @@ const RAFT: &[Metric<RaftGroup>] = &[
     ),
     gauge(
         "tcpffee_raft_member_connected",
-        "Whether a node is connected; 1 for this node.",
+        "Whether a cluster member is connected; always 1 for this node itself.",
         |group, out| {
             for member in &group.members {
                 out.add(&[("member", &member.node)], member.connected);
@@ -185,7 +185,7 @@ const NODE: &[Metric<ClusterNode>] = &[
     ),
     gauge(
         "tcpffee_cluster_file_differences",
-        "Settings in this node's file that differ from the cluster's, up to 101; /api/v1/raft lists them.",
+        "Number of this node's settings that differ from the cluster's (at most 101); /api/v1/raft lists them.",
         |node, out| out.value(node.differences.len() as u64),
     ),
     gauge(
@@ -195,22 +195,22 @@ const NODE: &[Metric<ClusterNode>] = &[
     ),
     gauge(
         "tcpffee_cluster_batches_out",
-        "Proposed batches of operations without an answer yet.",
+        "Batches of stick table operations that wait for the leader's answer.",
         |node, out| out.value(node.batches_out),
     ),
     gauge(
         "tcpffee_cluster_records",
-        "Clients for which this node tracks open connections or activity not yet reported to the cluster.",
+        "Clients that this node tracks because they have open connections or unreported activity.",
         |node, out| out.value(node.records),
     ),
     gauge(
         "tcpffee_cluster_snapshot_held_bytes",
-        "Memory for old versions of changed sticks, which a snapshot in progress still needs.",
+        "Memory that keeps old versions of sticks while a snapshot is being written.",
         |node, out| out.value(node.snapshot_held_bytes),
     ),
     gauge(
         "tcpffee_cluster_groups",
-        "Groups in the files of the cluster's nodes.",
+        "Groups that any node of the cluster has in its configuration.",
         |node, out| out.value(node.agreed.groups_total),
     ),
     gauge(
@@ -235,7 +235,7 @@ const NODE: &[Metric<ClusterNode>] = &[
     ),
     counter(
         "tcpffee_cluster_alone_assignments_total",
-        "Clients that this node assigned while no leader answered (no_quorum).",
+        "Clients to which this node gave a group while no leader answered (no_quorum).",
         |node, out| out.value(node.counts.alone),
     ),
     counter(
@@ -250,7 +250,7 @@ const NODE: &[Metric<ClusterNode>] = &[
     ),
     counter(
         "tcpffee_cluster_holds_total",
-        "Sticks that the cluster kept from expiring during open connections.",
+        "Sticks that the cluster kept alive because their clients had open connections.",
         |node, out| out.value(node.counts.holds),
     ),
     counter(
@@ -275,7 +275,7 @@ const NODE: &[Metric<ClusterNode>] = &[
     ),
     counter(
         "tcpffee_cluster_batch_failures_total",
-        "Batches without an answer.",
+        "Batches of operations that got no answer.",
         |node, out| out.value(node.counts.failures),
     ),
     counter(
@@ -285,7 +285,7 @@ const NODE: &[Metric<ClusterNode>] = &[
     ),
     gauge(
         "tcpffee_cluster_member_present",
-        "Whether a node was reachable recently; only then does its file affect the groups' status.",
+        "Whether a node was reachable recently. Only such a node's configuration affects the groups' status.",
         |node, out| {
             for member in &node.agreed.members {
                 out.add(&[("member", &member.node)], member.present);
@@ -294,7 +294,7 @@ const NODE: &[Metric<ClusterNode>] = &[
     ),
     histogram(
         "tcpffee_cluster_commit_duration_seconds",
-        "How long batches of operations took from the proposal to the answer.",
+        "Time from proposing a batch of operations until its answer.",
         |node, out| out.durations(&[], &node.commit_latency.histogram),
     ),
 ];

@@ -38,7 +38,7 @@ pub(super) const FAILING: &[Metric<ByGroup>] = &[gauge(
 const GROUPS: &[Metric<Snapshot>] = &[
     gauge(
         "tcpffee_group_status",
-        "1 for the status of a group, 0 for the others.",
+        "1 for a group's current status, 0 for the other statuses.",
         |node, out| {
             for status in [Status::Up, Status::Draining, Status::Disabled] {
                 let series = node.groups.iter().map(|group| {
@@ -67,7 +67,7 @@ const GROUPS: &[Metric<Snapshot>] = &[
     ),
     gauge(
         "tcpffee_group_places_taken",
-        "Used connection slots of a group, including connections that are being made; only with max_connections.",
+        "Used slots of a group that has max_connections. Connects in progress count too.",
         |node, out| by_group(node, out, |group| group.places_taken),
     ),
     gauge(
@@ -94,7 +94,7 @@ const GROUPS: &[Metric<Snapshot>] = &[
     ),
     counter(
         "tcpffee_connections_ended_total",
-        "Ended connections by reason and by the group that they had last.",
+        "Ended connections, by reason and by their last group.",
         |node, out| {
             for (end, count) in End::ALL.iter().zip(node.ended_without_group) {
                 out.add(&[("group", NO_GROUP), ("reason", end.as_str())], count);
@@ -117,7 +117,7 @@ const TRAFFIC: &[Metric<GroupTraffic>] = &[
     ),
     counter(
         "tcpffee_group_traffic_bytes_total",
-        "Relayed bytes: in from clients to targets, out from targets to clients.",
+        "Relayed bytes. The direction 'in' is to targets, and 'out' is to clients.",
         |traffic, out| {
             out.add(&[("direction", "in")], traffic.bytes_in);
             out.add(&[("direction", "out")], traffic.bytes_out);
@@ -130,7 +130,7 @@ const TRAFFIC: &[Metric<GroupTraffic>] = &[
     ),
     histogram(
         "tcpffee_group_session_duration_seconds",
-        "How long connections lasted, from accept to end; without those that reached no target.",
+        "Duration of the connections that reached a target, from accept to end.",
         |traffic, out| out.durations(&[], &traffic.session_time),
     ),
 ];

@@ -28,12 +28,12 @@ pub const METRICS: &[Metric<Snapshot>] = &[
     ),
     gauge(
         "tcpffee_accepting",
-        "Whether new clients are accepted; 0 once a stopping process has closed its listeners.",
+        "1 while the process accepts new clients; 0 once it is stopping and has closed its listeners.",
         |node, out| out.value(node.overview.totals.is_accepting),
     ),
     gauge(
         "tcpffee_configuration_generation",
-        "Number of the configuration in force; it grows when a reload changes something, or a host name's addresses change.",
+        "Number of the running configuration. It grows when a reload or a DNS answer changes something.",
         |node, out| out.value(node.overview.generation),
     ),
     counter(
@@ -46,22 +46,22 @@ pub const METRICS: &[Metric<Snapshot>] = &[
     ),
     gauge(
         "tcpffee_last_reload_successful",
-        "Whether the last reload succeeded; 1 before the first.",
+        "Whether the last reload succeeded; 1 if there has been none.",
         |node, out| out.value(node.overview.reloads.last_problems.is_empty()),
     ),
     gauge(
         "tcpffee_last_reload_success_timestamp_seconds",
-        "Unix time of the last successful reload, or else of the start.",
+        "Unix time of the last successful reload; before any, the time of the start.",
         |node, out| out.value(unix_seconds(node.overview.reloads.last_success)),
     ),
     gauge(
         "tcpffee_connections",
-        "Open connections and UDP sessions by listened port, such as 5060 or udp/5060.",
+        "Open connections and UDP sessions by listening port, such as 5060 or udp/5060.",
         |node, out| by_port(node, out, |port| port.connections),
     ),
     counter(
         "tcpffee_connections_accepted_total",
-        "Accepted connections and UDP sessions by listened port, such as 5060 or udp/5060.",
+        "Accepted connections and UDP sessions by listening port, such as 5060 or udp/5060.",
         |node, out| by_port(node, out, |port| port.accepted),
     ),
     gauge(
@@ -81,7 +81,7 @@ pub const METRICS: &[Metric<Snapshot>] = &[
     ),
     counter(
         "tcpffee_slice_timeouts_total",
-        "Connections whose key slice did not arrive in time; their key is the address alone.",
+        "Connections that did not send their key's slice in time, and were identified by address.",
         |node, out| out.value(node.overview.totals.slice_timeouts),
     ),
     counter(
@@ -101,7 +101,7 @@ pub const METRICS: &[Metric<Snapshot>] = &[
     ),
     counter(
         "tcpffee_udp_datagrams_total",
-        "Forwarded datagrams: in goes to targets, out goes to clients.",
+        "Forwarded datagrams. The direction 'in' is to targets, and 'out' is to clients.",
         |node, out| {
             let udp = &node.overview.totals.udp;
             out.add(&[("direction", "in")], udp.datagrams_in);
@@ -135,7 +135,7 @@ pub const METRICS: &[Metric<Snapshot>] = &[
     ),
     counter(
         "tcpffee_client_rates_forgotten_total",
-        "Clients whose count for max_new_connections_per_second_per_client was dropped early because too many clients were tracked.",
+        "How often a client's rate counter (max_new_connections_per_second_per_client) was dropped early, to make room for other clients.",
         |node, out| out.value(node.overview.totals.client_rates_forgotten),
     ),
     gauge(
@@ -150,7 +150,7 @@ pub const METRICS: &[Metric<Snapshot>] = &[
     ),
     counter(
         "tcpffee_stick_assignments_total",
-        "Clients without a valid stick that were assigned to a group.",
+        "Clients that had no valid stick, and were assigned to a group.",
         |node, out| out.value(node.overview.sticks.assignments),
     ),
     counter(
@@ -160,12 +160,12 @@ pub const METRICS: &[Metric<Snapshot>] = &[
     ),
     counter(
         "tcpffee_stick_reassignments_total",
-        "Valid sticks moved to another group because theirs was Disabled, removed or unreachable.",
+        "Known clients that were moved because their group was Disabled, removed or unreachable.",
         |node, out| out.value(node.overview.sticks.reassignments),
     ),
     counter(
         "tcpffee_stick_moves_total",
-        "New clients moved because their first group was full, unreachable, or unable to answer their address (transparent).",
+        "New clients that were moved because their first group was full or unreachable, or could not answer them transparently.",
         |node, out| out.value(node.overview.sticks.moves),
     ),
     counter(
@@ -180,7 +180,7 @@ pub const METRICS: &[Metric<Snapshot>] = &[
     ),
     counter(
         "tcpffee_stick_refusals_total",
-        "Connections that got no group from the stick table.",
+        "Connections refused because the stick table could not assign a group.",
         |node, out| out.value(node.overview.sticks.refusals),
     ),
     counter(
@@ -252,13 +252,13 @@ fn unix_seconds(time: Timestamp) -> f64 {
 
 pub(super) const KEYS_MISSING: &[Metric<u64>] = &[counter(
     "tcpffee_keys_missing_total",
-    "Connections and UDP sessions whose first message had no key; their key is the address alone.",
+    "Connections and UDP sessions identified by address because their first message had no key.",
     |&count, out| out.value(count),
 )];
 
 pub(super) const LOST_SESSIONS: &[Metric<Recovered>] = &[counter(
     "tcpffee_lost_sessions_total",
-    "Sessions left by a dead node or crashed process, by action: TCP connections are reset, and UDP sessions are continued.",
+    "Sessions that a dead node or crashed process left behind. TCP connections are reset, and UDP sessions are continued.",
     |counts, out| {
         for (action, count) in [
             ("reset_at_client", &counts.reset_at_client),
