@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::support;
 use support::health::{changes, http, status_log};
+use support::real::wait_check;
 use support::{AddressBlock, Backend, HealthServer, Proxy, Settings, client, eventually, netns};
 
 const PORT: u16 = 5280;
@@ -24,6 +25,11 @@ fn peers(server: &Backend, after: usize) -> BTreeSet<String> {
 
 fn set(addresses: &[&String]) -> BTreeSet<String> {
     addresses.iter().map(ToString::to_string).collect()
+}
+
+/// Returns whether text from the log reports a run of a check that does not count.
+fn is_not_run(text: &str) -> bool {
+    text.contains("could not be run by this host")
 }
 
 fn last_check(proxy: &Proxy) -> serde_json::Value {
@@ -108,9 +114,7 @@ fn a_check_whose_source_address_is_gone_is_skipped_and_the_status_stays() {
         let proxy = Proxy::start(&settings);
         ward.wait_asked(3);
         netns::ip("address del 192.0.2.7/32 dev lo").unwrap();
-        let line = proxy.log.wait("the address is named", |line| {
-            line.contains("could not be run by this host")
-        });
+        let line = proxy.log.wait("the address is named", is_not_run);
         let why = "bind_source: this host does not hold 192.0.2.7";
         assert!(line.contains(why), "{line}");
         eventually("statistics say so", || {
@@ -124,9 +128,12 @@ fn a_check_whose_source_address_is_gone_is_skipped_and_the_status_stays() {
     });
 }
 
-/// Asserts the results of a check whose server always hangs up, and runs the `ip` commands in the first run.
-/// In a command, `SOURCE` stands for that run's source address, and `OTHER` for a second `bind_source` address.
-fn assert_results_after(commands: &'static [&str], results: &[&str]) {
+/// Starts a proxy with a check whose server always hangs up, and calls `test` with it, for IPv4 and for IPv6.
+/// The server runs the `ip` commands during the check's first run. In a command, `SOURCE` stands for that run's
+/// source address, and `OTHER` for a second `bind_source` address.
+///
+/// `test` must not wait for a `last_result` that a later run replaces. After a timeout, the next run begins at once.
+fn with_commands_in_first_run(commands: &'static [&str], test: fn(&Proxy)) {
     let has_other = commands.iter().any(|it| it.contains("OTHER"));
     for [server, source, other] in [
         ["192.0.2.1", "192.0.2.7", "192.0.2.8"],
@@ -138,7 +145,7 @@ fn assert_results_after(commands: &'static [&str], results: &[&str]) {
             }
             let is_first = AtomicBool::new(true);
             let server: IpAddr = server.parse().unwrap();
-            let backend = Backend::start("g0", server, &[PORT], move |conn| {
+            let _backend = Backend::start("g0", server, &[PORT], move |conn| {
                 if client::read_line(&conn.stream).is_ok()
                     && is_first.swap(false, Ordering::Relaxed)
                 {
@@ -161,12 +168,7 @@ fn assert_results_after(commands: &'static [&str], results: &[&str]) {
                 )
                 .group_ports(0, &[(PORT, SocketAddr::new(server, PORT).to_string())])
                 .check(0, "http_target = '/'\ninterval = 5\ntimeout = 5");
-            let proxy = Proxy::start(&settings);
-            for (run, &result) in results.iter().enumerate() {
-                eventually(result, || last_check(&proxy)["last_result"] == result);
-                assert_eq!(backend.arrivals().len(), run + 1, "{result} came too late");
-                assert_eq!(last_check(&proxy)["failed"] == 0, result == "not_run");
-            }
+            test(&Proxy::start(&settings));
         });
     }
 }
@@ -174,7 +176,10 @@ fn assert_results_after(commands: &'static [&str], results: &[&str]) {
 #[test]
 #[ignore = "needs root"]
 fn a_failure_does_not_count_if_the_source_address_has_left_during_the_run() {
-    assert_results_after(&["address flush dev lo to SOURCE"], &["not_run"]);
+    with_commands_in_first_run(&["address flush dev lo to SOURCE"], |proxy| {
+        let check = wait_check(proxy, |it| it["last_result"] == "not_run");
+        assert_eq!(check["failed"], 0);
+    });
 }
 
 #[test]
@@ -184,7 +189,10 @@ fn a_failure_does_not_count_if_the_source_address_has_left_and_returned_during_t
         "address flush dev lo to SOURCE",
         "address add SOURCE dev lo nodad",
     ];
-    assert_results_after(commands, &["not_run", "failed"]);
+    with_commands_in_first_run(commands, |proxy| {
+        wait_check(proxy, |it| it["failed"].as_u64() > Some(0));
+        proxy.log.wait("the first run is discarded", is_not_run);
+    });
 }
 
 #[test]
@@ -194,7 +202,10 @@ fn a_failure_counts_if_the_source_address_is_only_renewed_and_an_unused_one_leav
         "address replace SOURCE dev lo nodad",
         "address flush dev lo to OTHER",
     ];
-    assert_results_after(commands, &["failed"]);
+    with_commands_in_first_run(commands, |proxy| {
+        wait_check(proxy, |it| it["failed"].as_u64() > Some(0));
+        assert!(!is_not_run(&proxy.log.text()), "a run was discarded");
+    });
 }
 
 #[test]
@@ -256,9 +267,7 @@ fn a_check_without_a_local_port_is_skipped_and_the_status_stays() {
             })
             .collect();
         let proxy = Proxy::start(&settings);
-        let line = proxy.log.wait("the want is told", |line| {
-            line.contains("could not be run by this host")
-        });
+        let line = proxy.log.wait("the want is told", is_not_run);
         let why = format!("bind_source: no port of {source} is left");
         assert!(line.contains(&why), "{line}");
         let before = server.accepted();
