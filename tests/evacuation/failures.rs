@@ -4,7 +4,8 @@ use std::io::{ErrorKind, Read};
 use std::thread::JoinHandle;
 
 use super::load::{Load, send_and_end};
-use super::{BOTH_ENDS, Scene, VIRTUAL, VIRTUAL_6, expect};
+use super::{BOTH_ENDS, Scene, VIRTUAL, VIRTUAL_6};
+use crate::operators::expect;
 use crate::support::proxy::{CommandOutput, subcommand};
 use crate::support::{Proxy, eventually};
 
@@ -71,7 +72,7 @@ fn a_node_that_cannot_take_the_connections_says_why() {
     expect(
         &evacuate(&scene, "10.77.0.9"),
         1,
-        "is no other node of [[peers]]; those are: 10.77.0.2",
+        &["is no other node of [[peers]]; those are: 10.77.0.2"],
     );
     let usual = scene.cluster.config.clone();
     for (config, reason) in [
@@ -84,11 +85,11 @@ fn a_node_that_cannot_take_the_connections_says_why() {
             "it does not listen on 10.77.0.200:5280",
         ),
     ] {
-        expect(&scene.cluster.node_mut(2).reload(&config), 0, "");
-        expect(&evacuate(&scene, "10.77.0.2"), 1, reason);
+        expect(&scene.cluster.node_mut(2).reload(&config), 0, &[]);
+        expect(&evacuate(&scene, "10.77.0.2"), 1, &[reason]);
     }
     scene.cluster.node_mut(2).stop();
-    expect(&evacuate(&scene, "10.77.0.2"), 1, "this node goes on");
+    expect(&evacuate(&scene, "10.77.0.2"), 1, &["this node goes on"]);
     scene.assert_unharmed(load);
 }
 
@@ -97,7 +98,11 @@ fn a_node_that_cannot_take_the_connections_says_why() {
 fn the_node_goes_on_if_the_address_does_not_leave_or_does_not_arrive() {
     let scene = Scene::by_hand();
     let load = Load::mixed(&scene, scene.near());
-    expect(&scene.begin().join().unwrap(), 1, "keepalived has to track");
+    expect(
+        &scene.begin().join().unwrap(),
+        1,
+        &["keepalived has to track"],
+    );
     scene.wait_tidy();
     let command = scene.begin_until_standby();
     scene.take_address(1);
@@ -108,7 +113,7 @@ fn the_node_goes_on_if_the_address_does_not_leave_or_does_not_arrive() {
     expect(
         &command.join().unwrap(),
         1,
-        "the address has not arrived at 10.77.0.2",
+        &["the address has not arrived at 10.77.0.2"],
     );
     scene.assert_unharmed(load);
 }
@@ -120,7 +125,11 @@ fn a_failed_move_uses_up_no_timeout() {
     scene.change(|it| it.set("connect_timeout", 3));
     let scene = scene.start();
     scene.give_address(1);
-    expect(&scene.begin().join().unwrap(), 1, "keepalived has to track"); // the next one need not wait for node 2
+    expect(
+        &scene.begin().join().unwrap(),
+        1,
+        &["keepalived has to track"],
+    ); // the next one need not wait for node 2
     scene.wait_tidy();
     // The server's answers get lost, so the connect is under way when the move begins.
     let servers = &scene.cluster.network.servers;
@@ -131,7 +140,7 @@ fn a_failed_move_uses_up_no_timeout() {
     servers.ip(format!("route delete blackhole {VIRTUAL}"));
     eventually("node 2 stands aside", || scene.is_on_standby(2));
     scene.give_address(1);
-    expect(&command.join().unwrap(), 1, "this node goes on");
+    expect(&command.join().unwrap(), 1, &["this node goes on"]);
     send_and_end(&client, &scene.accept(BOTH_ENDS));
 }
 
@@ -150,7 +159,7 @@ fn a_stop_that_cannot_move_resets_its_connections_when_the_address_has_gone() {
         .log
         .wait("the stop goes on", |line| line.contains("stopping: up to"));
     scene.take_address(1);
-    expect(&command.join().unwrap(), 5, "nothing has moved\n");
+    expect(&command.join().unwrap(), 5, &["nothing has moved\n"]);
     scene.cluster.node_mut(1).reap();
     for mut stream in [&ends.client, &ends.server] {
         let error = stream.read(&mut [0]).unwrap_err();
@@ -195,7 +204,7 @@ fn the_node_goes_on_if_the_receiver_is_killed_at_any_step() {
         if step.starts_with("address") {
             scene.give_address(1);
         }
-        expect(&command.join().unwrap(), 1, "this node goes on");
+        expect(&command.join().unwrap(), 1, &["this node goes on"]);
         if !scene.cluster.node(2).runs() {
             scene.cluster.start(&[2]);
         }
@@ -247,7 +256,7 @@ fn the_node_with_the_address_goes_on_if_the_link_of_a_pair_breaks_at_the_commit(
     expect(
         &command.join().unwrap(),
         1,
-        "10.77.0.2 does not tell whether it has the connections",
+        &["10.77.0.2 does not tell whether it has the connections"],
     );
     scene.cluster.heal();
     scene.assert_unharmed(load);

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use super::load::send_and_end;
-use super::{BOTH_ENDS, GUIDE, Scene, expect};
+use super::{BOTH_ENDS, GUIDE, Scene};
+use crate::operators::expect;
 use crate::support::cluster::api;
 use crate::support::eventually;
 use crate::support::guide::block;
@@ -48,21 +49,29 @@ fn the_guide_shows_the_packaged_file_for_keepalived() {
 fn a_dry_run_and_the_health_page_say_what_would_fail_on_either_node() {
     let mut scene = Scene::new(2, "").start().with_keepalived(false);
     let ends = scene.open_from(scene.near(), BOTH_ENDS);
-    expect(&scene.dry_run(1), 0, "would move 1 connection to 10.77.0.2");
-    expect(&scene.dry_run(2), 0, "nothing has to move");
+    expect(
+        &scene.dry_run(1),
+        0,
+        &["would move 1 connection to 10.77.0.2"],
+    );
+    expect(&scene.dry_run(2), 0, &["nothing has to move"]);
     eventually("nothing is wrong", || {
         !scene.warnings(1).contains("evacuation")
     });
 
     scene.keepalived.pop();
     scene.wait_for_warning(1, "evacuation: 10.77.0.2: keepalived does not run");
-    expect(&scene.dry_run(1), 1, "10.77.0.2: keepalived does not run");
+    expect(
+        &scene.dry_run(1),
+        1,
+        &["10.77.0.2: keepalived does not run"],
+    );
 
     let standby = scene.cluster.node(1).path("tcpffee.standby");
     let link = standby.with_extension("link");
     std::os::unix::fs::symlink("missing/file", &link).unwrap();
     std::fs::rename(link, standby).unwrap();
-    expect(&scene.dry_run(1), 1, "this node: cannot write");
+    expect(&scene.dry_run(1), 1, &["this node: cannot write"]);
     scene.wait_for_warning(2, "evacuation: 10.77.0.1: cannot write");
     assert!(
         scene
@@ -83,7 +92,7 @@ fn a_node_that_the_majority_needs_says_so() {
     assert!(!scene.dry_run(1).text.contains("majority"));
     scene.cluster.node_mut(3).stop();
     let warning = "loses its majority (no answer from 10.77.0.3)";
-    expect(&scene.dry_run(1), 0, warning);
+    expect(&scene.dry_run(1), 0, &[warning]);
     assert!(scene.evacuate(1, 2).contains(warning));
 }
 
@@ -101,7 +110,7 @@ fn a_node_evacuates_before_it_leaves_the_traffic_to_a_better_one_whose_stop_move
     expect(
         &scene.cluster.node(2).subcommand(&["stop"]),
         0,
-        "moved 1 connection to 10.77.0.1",
+        &["moved 1 connection to 10.77.0.1"],
     );
     scene.cluster.node_mut(2).reap();
     send_and_end(&ends.client, &ends.server);
@@ -130,7 +139,7 @@ fn a_node_that_returns_stands_aside_until_it_hears_a_peer_whose_stop_waits_for_i
     expect(
         &scene.cluster.node(2).subcommand(&["stop"]),
         0,
-        "moved 1 connection to 10.77.0.1",
+        &["moved 1 connection to 10.77.0.1"],
     );
     scene.cluster.node_mut(2).reap();
     send_and_end(&ends.client, &ends.server);

@@ -15,10 +15,10 @@ use std::process::Command;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::cluster::guides::{self, Program};
+use crate::operators::expect;
 use crate::support::cluster::{ClusterConfig, TestCluster, network};
 use crate::support::guide::{block, changed};
 use crate::support::host::Host;
-use crate::support::proxy::CommandOutput;
 use crate::support::wait::eventually_some;
 use crate::support::{Settings, client, eventually};
 
@@ -218,7 +218,7 @@ impl Scene {
             .cluster
             .node(from)
             .subcommand(&["evacuate", "--to", &host]);
-        expect(&done, 0, &format!(" to {host}, paused for "));
+        expect(&done, 0, &[&format!(" to {host}, paused for ")]);
         assert_eq!(self.holders(), [to]);
         done.text
     }
@@ -270,13 +270,6 @@ fn server_of(port: u16) -> SocketAddr {
         network::server(0).into()
     };
     (ip, port).into()
-}
-
-fn expect(output: &CommandOutput, code: i32, part: &str) {
-    assert!(
-        output.code == code && output.text.contains(part),
-        "{output:?}"
-    );
 }
 
 /// Whether the last change of state that keepalived has logged made it a backup.

@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use super::far::FarClient;
 use super::load::{Load, send_and_end};
-use super::{BOTH_ENDS, ECHO, SERVER_6, Scene, VIRTUAL, expect};
+use super::{BOTH_ENDS, ECHO, SERVER_6, Scene, VIRTUAL};
+use crate::operators::expect;
 use crate::support::client::{self, StreamEnd};
 use crate::support::cluster::{api, network};
 use crate::support::slow_disk::{HANGS, SlowDisk};
@@ -81,8 +82,8 @@ fn a_stop_tries_the_next_node_if_the_address_does_not_arrive() {
         command.is_finished()
     });
     let stopped = command.join().unwrap();
-    expect(&stopped, 0, "moved 12 connections to 10.77.0.3");
-    expect(&stopped, 0, "the move to 10.77.0.2 has failed");
+    expect(&stopped, 0, &["moved 12 connections to 10.77.0.3"]);
+    expect(&stopped, 0, &["the move to 10.77.0.2 has failed"]);
     scene.cluster.node_mut(1).reap();
     load.finish(&scene);
 }
@@ -101,7 +102,7 @@ fn a_stop_moves_the_connections_first_also_through_a_stateful_firewall() {
     assert!(status.unwrap().success());
     let load = Load::waiting(&scene, scene.near());
     let stopped = scene.cluster.node(1).subcommand(&["stop"]);
-    expect(&stopped, 0, "moved 12 connections to 10.77.0.2");
+    expect(&stopped, 0, &["moved 12 connections to 10.77.0.2"]);
     scene.cluster.node_mut(1).reap();
     assert!(scene.holders() == [2] && scene.is_on_standby(1));
     scene.host(1).ip("link set eth0 down");
@@ -149,7 +150,7 @@ fn clients_keep_their_sticks_limits_and_timeouts_and_checks_keep_their_source() 
     expect(
         &scene.cluster.node(2).subcommand(&["evacuate"]),
         0,
-        "nothing has to move",
+        &["nothing has to move"],
     );
 }
 
@@ -215,9 +216,9 @@ fn connections_and_sticks_leave_a_node_whose_disk_hangs() {
     expect(
         &run(1, &["sticks", "move", "192.0.2.7", "10.77.0.101"]),
         0,
-        "",
+        &[],
     );
 
     go_round(&scene, load, 2);
-    expect(&run(2, &["sticks"]), 0, "192.0.2.7");
+    expect(&run(2, &["sticks"]), 0, &["192.0.2.7"]);
 }

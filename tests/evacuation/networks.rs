@@ -5,7 +5,8 @@ use std::net::TcpStream;
 use std::process::Command;
 
 use super::load::{Load, send_and_end};
-use super::{BOTH_ENDS, BOTH_ENDS_6, CLIENT_6, ECHO, Scene, VIRTUAL, VIRTUAL_6, expect, server_of};
+use super::{BOTH_ENDS, BOTH_ENDS_6, CLIENT_6, ECHO, Scene, VIRTUAL, VIRTUAL_6, server_of};
+use crate::operators::expect;
 use crate::support::client::{self, StreamEnd};
 use crate::support::cluster::network;
 use crate::support::host::Host;
@@ -77,7 +78,7 @@ fn a_server_that_cannot_answer_the_virtual_ip_is_served_from_the_nodes_own_with_
     expect(
         &scene.dry_run(1),
         0,
-        "would end: 1 connection (no movable address has a route",
+        &["would end: 1 connection (no movable address has a route"],
     );
 }
 
@@ -102,7 +103,7 @@ fn a_node_with_some_of_the_addresses_moves_those_and_a_failure_spares_the_others
         assert!(!scene.is_on_standby(2));
         command.is_finished()
     });
-    expect(&command.join().unwrap(), 1, "this node goes on");
+    expect(&command.join().unwrap(), 1, &["this node goes on"]);
     scene.wait_tidy();
 
     let command = scene.begin_until_standby();
@@ -110,7 +111,7 @@ fn a_node_with_some_of_the_addresses_moves_those_and_a_failure_spares_the_others
     change(1, "delete");
     change(2, "add");
     scene.forget_neighbours();
-    expect(&command.join().unwrap(), 0, "moved 1 connection to");
+    expect(&command.join().unwrap(), 0, &["moved 1 connection to"]);
     for ends in [moving, staying] {
         send_and_end(&ends.client, &ends.server);
     }
