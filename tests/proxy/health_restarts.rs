@@ -35,17 +35,14 @@ fn a_reload_keeps_the_results_of_checks() {
         .group_set(1, "name", "birch")
         .set("expiration", 30)
         .check(0, "interval = 5");
-    let failures = |proxy: &Proxy| proxy.log.text().matches("failed in ").count();
+    let failures = |text: &str| text.matches("failed in ").count();
     ward.set_well(false);
-    eventually("two of four failures", || failures(&proxy) == 2);
+    eventually("two of four failures", || failures(&proxy.log.text()) >= 2);
     proxy.reload_ok(&edited);
     wait_change(&proxy, 0, 1, "Up -> Draining");
-    assert_eq!(
-        failures(&proxy),
-        4,
-        "the run went on:\n{}",
-        proxy.log.text()
-    );
+    let text = proxy.log.text();
+    let (until_drained, _) = text.split_once("Up -> Draining").unwrap();
+    assert_eq!(failures(until_drained), 4, "the run went on:\n{text}");
     let passed = |proxy: &Proxy| proxy.log.text().matches("GET /health at ").count();
     assert!(passed(&proxy) > 0);
     proxy.reload_ok(&settings);

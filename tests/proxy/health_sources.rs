@@ -132,7 +132,8 @@ fn a_check_whose_source_address_is_gone_is_skipped_and_the_status_stays() {
 /// The server runs the `ip` commands during the check's first run. In a command, `SOURCE` stands for that run's
 /// source address, and `OTHER` for a second `bind_source` address.
 ///
-/// `test` must not wait for a `last_result` that a later run replaces. After a timeout, the next run begins at once.
+/// `test` must not wait for a `last_result` that a later run replaces. The check's timeout equals its interval,
+/// so after a timeout the next run begins at once.
 fn with_commands_in_first_run(commands: &'static [&str], test: fn(&Proxy)) {
     let has_other = commands.iter().any(|it| it.contains("OTHER"));
     for [server, source, other] in [
@@ -190,7 +191,8 @@ fn a_failure_does_not_count_if_the_source_address_has_left_and_returned_during_t
         "address add SOURCE dev lo nodad",
     ];
     with_commands_in_first_run(commands, |proxy| {
-        wait_check(proxy, |it| it["failed"].as_u64() > Some(0));
+        let check = wait_check(proxy, |it| it["failed"].as_u64() > Some(0));
+        assert!(check["not_run"].as_u64() > Some(0), "{check}");
         proxy.log.wait("the first run is discarded", is_not_run);
     });
 }

@@ -554,11 +554,15 @@ fn every_kind_of_end_releases_the_slot() {
     client::reset(held(&fleet, 2));
     client::expect_reset(from(3), fleet.listener(closed));
     let late = client::connect(from(4), fleet.listener(silent)).unwrap();
-    let leaves = client::connect(from(5), fleet.listener(silent)).unwrap();
-    eventually_taken(&proxy, 2);
-    client::reset(leaves);
     client::drain(&late);
     eventually_taken(&proxy, 0);
+    // With this timeout, only the client's reset can end the connect.
+    proxy.reload_ok(&settings.clone().set("connect_timeout", 120));
+    let leaves = client::connect(from(5), fleet.listener(silent)).unwrap();
+    eventually_taken(&proxy, 1);
+    client::reset(leaves);
+    eventually_taken(&proxy, 0);
+    proxy.reload_ok(&settings);
     let idle = both(6);
     client::reset(waiting(&fleet, 7));
     client::expect_reset(from(8), fleet.listener(PORT));
