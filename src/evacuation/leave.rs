@@ -25,7 +25,7 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 /// first attempt began.
 const ATTEMPTS_TIMEOUT: Duration = Duration::from_secs(25);
 /// How long a move waits for clients' TCP handshakes to complete. The kernel repeats an unanswered
-/// SYN-ACK after 1 and 3 s.
+/// SYN-ACK after 1 and 3 s. A handshake that takes longer than this timeout is lost.
 const HANDSHAKES_TIMEOUT: Duration = Duration::from_millis(3_700);
 /// The fixed wait for clients' TCP handshakes, used if the kernel cannot list the handshakes in
 /// progress.

@@ -313,7 +313,7 @@ fn peek_unread(socket: BorrowedFd<'_>) -> io::Result<Vec<u8>> {
     let mut done = 0;
     while done < bytes.len() {
         // A peek stops at an urgent byte, so continue from an offset. TCP supports SO_PEEK_OFF
-        // since Linux 6.9.
+        // since Linux 6.9. On older kernels, a connection with an unread urgent byte cannot move.
         let set_offset = |offset| match done {
             0 => Ok(()),
             _ => set_int(socket, SOL_SOCKET, libc::SO_PEEK_OFF, offset),

@@ -81,7 +81,7 @@ pub const METRICS: &[Metric<Snapshot>] = &[
     ),
     counter(
         "tcpffee_slice_timeouts_total",
-        "Connections that did not send their key's slice in time, and were identified by address.",
+        "Connections whose key did not arrive within first_message_timeout.",
         |node, out| out.value(node.overview.totals.slice_timeouts),
     ),
     counter(

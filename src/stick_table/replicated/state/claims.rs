@@ -113,6 +113,8 @@ impl TableState {
 
     /// Returns whether the client may have used the existing stick on another node since the
     /// claiming node lost the leader.
+    ///
+    /// A use in the last sixth of `expiration` may not be reported yet, and then goes unnoticed.
     fn is_contested(&self, entry: &Entry, now: Now, sender: Sender, claim: &Claim) -> bool {
         let of_others = entry.nodes & !sender.bit != 0;
         if entry.has_expired(now.time) {
