@@ -14,6 +14,9 @@
 //! `Left` also ends at once if all targets of the address have become this proxy's own listeners.
 //! If an address passes to another pod while tcpffee is stopped, no check sees the gap, so the new
 //! pod is taken for the old one.
+//!
+//! If an address leaves DNS while the nodes of a pair cannot reach each other, `Left` can end early
+//! when the nodes rejoin. The address's idle clients then move at once.
 
 #[cfg(test)]
 mod tests;

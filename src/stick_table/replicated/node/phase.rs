@@ -10,6 +10,10 @@
 //! - `Context::phase_now` returns [`Phase::after_pause`] if the process was paused since the last
 //!   tick. It does not store that phase.
 //!
+//! A node that is upgraded while it is cut off can stay `Alone` for about 11 s after its link has
+//! returned. With a shorter `expiration`, the node can expire a stick that a peer is using, and
+//! give that client another server.
+//!
 //! `docs/ARCHITECTURE.md` has a diagram of the phases.
 
 use std::sync::Arc;
