@@ -126,7 +126,7 @@ settings! {
             r#""alder""#, Live;
         /// The group's share of new clients, relative to the other groups.
         weight: u32 = integer(1, 1_000_000), Toml("1"), "3", Live, scope Own;
-        /// Keep the group's existing clients, but give it no new clients.
+        /// The group keeps its known clients, but gets no new ones.
         drain: bool = Bool, Toml("false"), "true", Live, scope Own;
         /// Send no clients to the group. Its clients get another group when they next connect.
         disabled: bool = Bool, Toml("false"), "true", Live, scope Own;
@@ -148,7 +148,7 @@ settings! {
         /// Choose `"reset"` if a broken server may keep its connections open.
         on_disabled: OnDisabled = Choice(OnDisabled::WORDS), Toml(r#""keep""#), r#""reset""#, Live, scope Inherited;
         /// Reset a group's connections after it has been Draining for this long, even if a failing
-        /// check made it Draining.
+        /// check caused the drain.
         drain_timeout: Option<Duration> = seconds(1, YEAR_MS), Unset("none"), "3600", Live, scope Inherited;
         /// Overrides the service's `udp_timeout` for this group.
         udp_timeout: Option<Duration> =
@@ -176,7 +176,7 @@ settings! {
         udp_header as "send_proxy_udp": Option<UdpHeader> =
             Choice(UdpHeader::WORDS), Unset("`\"first\"`, with a warning"), r#""every""#, NewConnections, scope Inherited;
         /// Reserve the group for the clients that match one of these networks or keys. Those
-        /// clients go to the group while it is Up.
+        /// clients go to the group if it is Up.
         ///
         /// A key may begin or end with `*`. With `key = "tls-server-name"` this routes by host
         /// name. If several entries match a client, the most specific one wins.

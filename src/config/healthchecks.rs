@@ -44,7 +44,7 @@ settings! {
         /// Number of consecutive failures after which the check is failing.
         fall: u32 = integer(1, 1000), Toml("3"), "2", Live;
         /// Number of consecutive successes after which the check is passing again. With `"manual"`,
-        /// a server that fails after it has once passed stays out until `tcpffee enable`.
+        /// a server that passes and later fails stays out until you run `tcpffee enable`.
         ///
         /// A server that comes back too early does more harm than one that comes back late. If no
         /// group of the service is Up, one success usually brings a group back.
@@ -60,8 +60,7 @@ settings! {
             Choice(FallAction::WORDS), Toml(r#""Draining""#), r#""Disabled""#, Live;
         /// Time between two runs of the check.
         interval: Duration = seconds(10, DAY_MS), Toml("5"), "1", Live;
-        /// Time after which a run of the check fails if the server has not responded; at most
-        /// `interval`.
+        /// Time limit for one run of the check. It must not exceed `interval`.
         timeout: Duration =
             seconds(1, DAY_MS), Unset("half of `interval`"), "0.5", Live,
             by timeout(table, interval);
@@ -86,8 +85,8 @@ settings! {
         steps: Vec<Step> =
             other("array", "up to 32 tables, each with one of the keys send, expect and expect_regex"),
             Empty("[]", "none"), r#"[{ send = "ping" }, { expect = "pong" }]"#, Live;
-        /// Program to run for each target, with its arguments. The check passes if the program
-        /// exits with 0 and its output matches the patterns in `steps`, if there are any.
+        /// Program to run for each target, with its arguments. To pass, the program must exit with
+        /// 0. If `steps` has patterns, the program's output must match them too.
         ///
         /// No shell is used. The environment has only `PATH` and these variables for the target:
         /// `TARGET_HOST` as configured, `TARGET_ADDRESS`, `TARGET_PORT` and `TARGET_PROTOCOL`. In
@@ -348,15 +347,15 @@ const FILE: ValueType = text("the path of a file", is_path);
 settings! {
     /// The TLS settings of a health check: the keys that begin with `tls`.
     pub struct TlsCheck in "groups.N.healthchecks[].", read(table) {
-        /// Use TLS 1.2 or 1.3 for the check's `steps` or HTTP request. A check with neither tests
-        /// only the handshake.
+        /// Use TLS 1.2 or 1.3 for the check's `steps` or HTTP request. Without steps or a request,
+        /// only the handshake is tested.
         is_on as "tls": bool = Bool, Toml("false"), "true", Live;
         /// Server name that is sent as SNI, expected in the certificate, and used as the default
         /// Host header.
         name as "tls_name": Option<String> =
             HOST, Unset("that of the Host header, else of the target"), r#""app.example.net""#, Live;
-        /// PEM file that replaces the system's certificate authorities. It may have self-signed
-        /// certificates too. It is read at each reload.
+        /// PEM file that replaces the system's certificate authorities. It may contain self-signed
+        /// certificates. It is read at each reload.
         ///
         /// Use an absolute path that tcpffee can read. Without this key, the environment variables
         /// `SSL_CERT_FILE` and `SSL_CERT_DIR` can replace the system's authorities.

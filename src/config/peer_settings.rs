@@ -135,13 +135,13 @@ settings! {
     /// this node's.
     #[derive(Copy, Default, Eq)]
     pub struct PeerPorts in "peers[].ports.", read(table) {
-        /// The port on which this peer has its `raft_healthchecks_logs_bind_socket`.
+        /// Port of this peer's `raft_healthchecks_logs_bind_socket`.
         healthchecks_logs: Option<u16> = PORT, Unset("this node's own"), "12341", Live;
-        /// The port on which this peer has its `raft_stick_table_logs_bind_socket`.
+        /// Port of this peer's `raft_stick_table_logs_bind_socket`.
         stick_table_logs: Option<u16> = PORT, Unset("this node's own"), "12342", Live;
-        /// The port on which this peer has its `raft_healthchecks_proposals_bind_socket`.
+        /// Port of this peer's `raft_healthchecks_proposals_bind_socket`.
         healthchecks_proposals: Option<u16> = PORT, Unset("this node's own"), "12343", Live;
-        /// The port on which this peer has its `raft_stick_table_proposals_bind_socket`.
+        /// Port of this peer's `raft_stick_table_proposals_bind_socket`.
         stick_table_proposals: Option<u16> = PORT, Unset("this node's own"), "12344", Live;
     }
 }

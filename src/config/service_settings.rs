@@ -73,14 +73,14 @@ settings! {
         /// Set it longer than the longest pause within a session.
         expiration: Duration = seconds(1, YEAR_MS), Unset(r#"required unless `sticky = false` or `key = "everybody"`"#), "10", Live,
             by table.setting("expiration", &Some(LONGEST_EXPIRATION)).unwrap_or(LONGEST_EXPIRATION);
-        /// What identifies a client, see docs/SERVICES.md. Changing it needs a restart at the top
-        /// level of the file, but only a reload in a named service.
+        /// What identifies a client, see docs/SERVICES.md. Changing the top-level `key` needs a
+        /// restart. In a named service, a reload is enough.
         ///
         /// If a reload changes a named service's key, all its clients are treated as new clients.
         key: Option<ClientKey> =
             other("string, table or array", EXPECTED_KEY),
             Unset("`\"address\"`; `TCPFFEE_KEY_TYPE` can change this default at the top level"), r#""mqtt-client-id""#, Restart, scope Own;
-        /// With `false`, each connection is balanced by itself, and no client is remembered.
+        /// With `false`, each connection is balanced separately, and no client is remembered.
         ///
         /// `balance = "least-sticks"` then acts as round robin.
         sticky: bool = Bool, Toml("true"), "false", NewConnections, scope Own;
@@ -90,8 +90,8 @@ settings! {
         /// A client moves back with its next connection after all its open connections have ended.
         /// With `key = "everybody"`, open connections are reset first.
         failback: bool = Bool, Toml("false"), "true", Live, scope Own;
-        /// Refuse a client if all groups that list it in `clients` are unavailable. Also refuse a
-        /// client whose key has not arrived within `first_message_timeout`.
+        /// Refuse a client if all groups reserved for it (`groups.N.clients`) are unavailable. Also
+        /// refuse a client whose key has not arrived within `first_message_timeout`.
         ///
         /// By default, such clients go to other groups. Set this if other groups cannot serve them,
         /// for example because they host different sites.
@@ -104,8 +104,8 @@ settings! {
         /// machines. Clients with a stick keep their group.
         balance: Balance = Choice(Balance::WORDS), Toml(r#""least-sticks""#), r#""hash""#, Live;
         /// How long to wait for the client's first message, which contains the `key`. After this
-        /// time, the client is identified by its address alone, or is refused if `strict_clients`
-        /// is set.
+        /// time, the client is identified by its address alone. With `strict_clients`, it is
+        /// refused instead.
         ///
         /// On a port where the server speaks first, every connection waits this long, so leave such
         /// ports out of `first_message_ports`.
@@ -133,8 +133,8 @@ settings! {
         /// This is only needed for clients that forget to close, because `tcp_keepalive` detects
         /// dead hosts.
         idle_timeout: Option<Duration> = seconds(1, YEAR_MS), Unset("none"), "600", NewConnections;
-        /// With `"client"`, a connection is not idle while its client has traffic on another
-        /// connection or UDP session of this node.
+        /// With `"client"`, traffic on any of a client's connections or UDP sessions on this node
+        /// restarts `idle_timeout` for all its connections.
         ///
         /// An FTP control connection then survives a long transfer. A new connection also restarts
         /// the timeout, and so does an upgrade.
@@ -146,8 +146,8 @@ settings! {
         ///
         /// Set it longer than the keep-alive interval of tunnels and telephones.
         udp_timeout: Duration = seconds(1, YEAR_MS), Toml("30"), "120", NewConnections;
-        /// End a UDP session once each datagram of the client has received this many responses.
-        /// With 0 and `sticky = false`, each datagram is balanced separately, see docs/UDP.md.
+        /// End a UDP session once the server has sent this many responses per client datagram. With
+        /// 0 and `sticky = false`, each datagram is balanced separately, see docs/UDP.md.
         ///
         /// 1 suits DNS, NTP and RADIUS, and 0 suits syslog. Leave this unset if the number of
         /// responses varies.

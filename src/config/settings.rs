@@ -35,8 +35,8 @@ settings! {
     /// A validated configuration file: the settings of the process, with its services, groups and
     /// peers.
     pub(crate) struct ProcessSettings in "", read(table, is_witness: bool) {
-        /// Maximum number of connections that may wait to be accepted at each listener. The kernel
-        /// limits it to `net.core.somaxconn`.
+        /// Maximum length of each listener's accept queue. The kernel caps this value at
+        /// `net.core.somaxconn`.
         ///
         /// Raise both values for bursts of thousands of connections.
         listen_backlog: u32 = integer(1, 1_000_000), Toml("4096"), "1024", Live;
@@ -67,8 +67,8 @@ settings! {
         /// `tcpffee status` warns before the table is full. docs/PERFORMANCE.md has the memory that
         /// a stick takes.
         stick_table_max_entries: usize = integer(1, 1_000_000_000), Toml("1000000"), "200000", Live;
-        /// What tcpffee does for a new client when the stick table is full: reset the client, or
-        /// evict a stick without open connections.
+        /// When the stick table is full, `"refuse"` resets a new client, and `"evict"` removes a
+        /// stick without open connections.
         ///
         /// The order of eviction protects regular clients from a port scan. Clients that never had
         /// data in both directions are evicted first. Clients that came back after a pause of 1 s
@@ -82,15 +82,14 @@ settings! {
         /// A crash of the process loses at most 0.1 s of changes, because they go to a journal file
         /// at once. During an upgrade on a slow disk, a crash can lose 10 s.
         stick_table_save_interval: Duration = seconds(100, DAY_MS), Toml("10"), "60", Live;
-        /// How long open connections may continue at a stop or restart before they are cut.
+        /// At a stop or restart, open connections are cut after this long.
         ///
         /// No client is accepted meanwhile, so set 1 on a standalone node. Behind a virtual IP, set
         /// 0.5, so that clients see their connections end before the IP moves. Set a long time only
         /// if other nodes take the new clients. Connections to an address that this host has lost
         /// are cut at once.
         shutdown_grace: Duration = seconds(0, DAY_MS), Toml("30"), "300", Live;
-        /// How long a stopping node keeps serving after `/api/v1/ready` has begun to report
-        /// "not ready".
+        /// How long a stopping node keeps serving after `/api/v1/ready` changes to "not ready".
         ///
         /// Behind another load balancer, set this a little above the time that its checks need to
         /// take a node out. `shutdown_grace` begins afterwards. An upgrade does not wait.
@@ -102,8 +101,8 @@ settings! {
         /// it can read the stick table.
         stats_bind_socket: SocketAddr =
             SOCKET, Toml(r#""127.0.0.1:2340""#), r#""127.0.0.1:9100""#, Restart;
-        /// Further host names that the statistics server accepts in the `Host` header of a request,
-        /// see docs/STATISTICS.md.
+        /// Extra host names that the statistics server accepts in the `Host` header, see
+        /// docs/STATISTICS.md.
         stats_hosts: Vec<HostPattern> =
             list(64, r#"a host name, or "*." and a domain for all names below it, or a list of them"#),
             Empty("[]", "none"), r#"["metrics.example.net", "*.proxies.example.net"]"#, Live;
@@ -120,7 +119,7 @@ settings! {
         /// own copy of the stick table. Distant nodes need no larger value.
         raft_heartbeat: Duration = seconds(1, 10_000), Toml("0.05"), "0.1", Restart;
         /// A node starts an election if the leader is silent for a random time within these bounds.
-        /// Both must be at least twice `raft_heartbeat`.
+        /// Both bounds must be at least twice `raft_heartbeat`.
         ///
         /// New clients wait about this long when the leader is lost. Raise it for distant nodes,
         /// but keep it below `no_quorum_after`.
@@ -134,13 +133,13 @@ settings! {
         /// second secret on the second line is accepted too, so that the secret can be replaced.
         peer_secret_file: Option<PathBuf> =
             text("the path of a file", is_path), Unset("none"), r#""/etc/tcpffee/peer_secret""#, Live;
-        /// What a node does without a leader. With `"assign"`, it keeps serving, and gives new
-        /// clients a group by a hash. With `"refuse"`, it resets new connections.
+        /// What a node does without a leader. With `"assign"`, it keeps serving, and assigns new
+        /// clients to groups by hash. With `"refuse"`, it resets new connections.
         ///
         /// With `"assign"`, a client that reaches both sides of a divided network may get a
         /// different group on each side. A node that has never joined its cluster always refuses.
         no_quorum: NoQuorum = Choice(NoQuorum::WORDS), Toml(r#""assign""#), r#""refuse""#, Live;
-        /// Time without a leader until `no_quorum` applies.
+        /// `no_quorum` applies after this long without a leader.
         ///
         /// For a pair behind one virtual IP, set 0.3, see docs/PAIR.md. Otherwise keep it longer than
         /// an election takes.

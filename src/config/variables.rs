@@ -42,8 +42,9 @@ variables! {
     /// One folder for all files that the process writes. `--state` overrides this variable. A
     /// variable for a single path, such as `TCPFFEE_PID_PATH`, overrides both.
     STATE_DIR = "TCPFFEE_STATE_DIR", "path", "none";
-    /// Path of the PID file. Without this variable or a state folder, commands first try the
-    /// systemd unit's `/run/tcpffee/tcpffee.pid`.
+    /// Path of the PID file. By default, commands try the systemd unit's
+    /// `/run/tcpffee/tcpffee.pid`, then `/run/tcpffee.pid`. Setting a state folder changes this
+    /// default.
     PID_PATH = "TCPFFEE_PID_PATH", "path", "/run/tcpffee.pid";
     /// Where the states of health checks are saved.
     HEALTHCHECK_SAVE_PATH = "TCPFFEE_HEALTHCHECK_SAVE_PATH", "path", "/var/lib/tcpffee/healthcheck_state";
@@ -51,14 +52,14 @@ variables! {
     STICK_TABLE_SAVE_PATH = "TCPFFEE_STICK_TABLE_SAVE_PATH", "path", "/var/lib/tcpffee/stick_table";
     /// Directory of the cluster's Raft logs.
     RAFT_PATH = "TCPFFEE_RAFT_PATH", "path", "/var/lib/tcpffee/raft";
-    /// The `mac_address` of this node's entry in `[[peers]]`, if no interface has that address.
-    /// Leave it unset if the entry has no `mac_address`.
+    /// This node's `mac_address` in `[[peers]]`. Needed only if no interface has that address.
+    /// Leave the variable unset if the entry has no `mac_address`.
     ///
     /// With this variable, the node no longer finds its entry by `host`. A value that is no peer's
     /// id prevents the start.
     MAC_ADDRESS = "TCPFFEE_MAC_ADDRESS", "MAC address", "found on the interfaces";
-    /// What identifies a client at the top level of the file, if `key` is not set there, see
-    /// docs/SERVICES.md. It must be the same on all nodes.
+    /// Default for the top-level `key`, which identifies a client, see docs/SERVICES.md. It must be
+    /// the same on all nodes.
     ///
     /// A slice (a byte range) of the first message distinguishes users behind one address. With
     /// `NONE`, everybody is one client, so only one server is active.

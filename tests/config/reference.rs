@@ -24,7 +24,8 @@ const SECTIONS: &[(&str, &str, &str)] = &[
     (
         "allow",
         "Limits",
-        "New connections beyond a limit are reset, unless the key's description says that they wait. Open ones stay.",
+        "New connections beyond a limit are reset, unless the key's description says that they \
+         wait. Existing connections stay open.",
     ),
     (
         "accept_proxy_from",
@@ -35,26 +36,30 @@ const SECTIONS: &[(&str, &str, &str)] = &[
     (
         "groups.N.portmap",
         "Groups",
-        "Up to 4,096 groups, with at most 1,000,000 targets together. N of `[groups.N]` is a name, or \
-         a number up to 4294967295. If you renumber a group, it keeps its clients.",
+        "Up to 4,096 groups, with at most 1,000,000 targets in total. In `[groups.N]`, replace N \
+         with a name or a number (at most 4294967295). If you renumber a group, it keeps its \
+         clients.",
     ),
     (
         "groups.N.healthchecks[].fall",
         "Health checks",
-        "The keys of `[[healthchecks]]` and of up to 64 `[[groups.N.healthchecks]]`, see docs/HEALTH_CHECKS.md. A \
-         check without keys connects every five seconds. Without checks, a dead server keeps its clients.",
+        "These keys go in `[[healthchecks]]` or `[[groups.N.healthchecks]]` (up to 64 tables), see \
+         docs/HEALTH_CHECKS.md. By default, a check connects every five seconds. Without checks, a \
+         dead server keeps its clients.",
     ),
     ("stats_bind_socket", "Statistics", ""),
     (
         "raft_bind_addr",
         "Cluster",
         "Up to 64 tables `[[peers]]`, one for each node including this one, see docs/CLUSTER.md. \
-         Without any, the node is standalone. Switching between standalone and cluster needs a restart.",
+         Without `[[peers]]`, the node is standalone. Switching between standalone and cluster \
+         needs a restart.",
     ),
 ];
 
-const SERVICES: &str = "Up to 256 tables `[services.NAME]`, see docs/SERVICES.md. Each has its own OWN. \
-    Unless it sets them, it inherits these from the top level: INHERITED.";
+const SERVICES: &str = "Up to 256 tables `[services.NAME]`, see docs/SERVICES.md. \
+    Each service has its own OWN. \
+    The following keys default to their top-level values: INHERITED.";
 
 /// Title, remark and keys of each section.
 fn sections() -> impl Iterator<Item = (&'static str, String, Vec<Key>)> {

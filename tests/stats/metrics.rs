@@ -227,13 +227,19 @@ const HEAD: &str = "\
 
 ## What to monitor
 
-1. **The [health page](STATISTICS.md#apiv1health) of each node.** Alert on status 503, or if it does not answer. Do not route traffic
-   by this page, because all nodes can be unhealthy and still serve.
-2. **Its `warnings`,** such as a failed server or a nearly full table. They leave the status at 200.
+1. **The [health page](STATISTICS.md#apiv1health) of each node, `/api/v1/health`.** Alert on
+   status 503 or no answer. Do not route traffic by this page, because all nodes can be unhealthy
+   and still serve.
+2. **The health page's `warnings`,** such as a failed server or a nearly full stick table. They
+   leave the status at 200.
 3. **Each server, by a [health check](HEALTH_CHECKS.md).** Without checks, dead servers cause only a warning, never status 503.
+4. **The service.** Connect to it from outside, as a client does.
+5. **A pair's virtual IP.** [Node 1 should hold it](PAIR.md#move-the-address-back); check with
+   `tcpffee status`.
 
 With Prometheus, load `alerts.yml` from `/usr/share/doc/tcpffee/examples/` (in the source, `packaging/monitoring/`). Its rules cover
-failed servers and connections, limits, reloads, saves and the cluster. `grafana-dashboard.json` is beside it.
+failed servers and connections, limits, reloads, saves and the cluster. The same folder has
+`grafana-dashboard.json`.
 
 ## Scraping
 
@@ -255,11 +261,12 @@ address,** so let a firewall admit only Prometheus. If Prometheus uses a public 
 
 ## All metrics
 
-- Counters begin at 0 with the process. They continue over reloads, and most continue over upgrades.
-- Only groups of a named service have the label `service`. For `[groups.1]` and other numbered groups, only `tcpffee_group_status` has the label `name`.
+- Counters reset at a restart. All survive reloads, and most survive upgrades.
+- Only groups of a named service have the label `service`.
+- Numbered groups, such as `[groups.1]`, have no `name` label, except in `tcpffee_group_status`.
 - A metric has series for at most 1,000 ports, targets or groups. The rest, and removed groups, are summed under the label value `other`.
 - The group `none` stands for connections that ended before they had a group.
-- A standalone node has no `tcpffee_raft_*` and `tcpffee_cluster_*`.
+- A standalone node has no `tcpffee_raft_*` or `tcpffee_cluster_*` metrics.
 
 ";
 

@@ -118,7 +118,8 @@ const RAFT: &[Metric<RaftGroup>] = &[
     ),
     gauge(
         "tcpffee_raft_proposals_waiting",
-        "Waiting proposals. The queue to_send has this node's own. Only the leader has the queue at_leader, for all nodes.",
+        "Queued proposals: to_send counts this node's unsent proposals; at_leader (leader only) \
+         counts all nodes' unanswered proposals.",
         |group, out| {
             out.add(&[("queue", "to_send")], group.proposals_waiting);
             out.add(&[("queue", "at_leader")], group.proposals_at_leader);
@@ -144,7 +145,7 @@ const RAFT: &[Metric<RaftGroup>] = &[
     ),
     gauge(
         "tcpffee_raft_member_silent_seconds",
-        "Seconds since the last message of a node; only on the leader.",
+        "Seconds since a node's last message; only on the leader.",
         |group, out| {
             for member in &group.members {
                 out.add(&[("member", &member.node)], member.silent_seconds);
@@ -153,7 +154,7 @@ const RAFT: &[Metric<RaftGroup>] = &[
     ),
     gauge(
         "tcpffee_raft_member_snapshot_bytes",
-        "How much of a snapshot a node has received; only on the leader, while it sends one.",
+        "Snapshot bytes that a node has received; only on the leader, during the transfer.",
         |group, out| {
             for member in &group.members {
                 out.add(&[("member", &member.node)], member.snapshot_bytes);
@@ -175,12 +176,12 @@ const NODE: &[Metric<ClusterNode>] = &[
     ),
     gauge(
         "tcpffee_cluster_quorum_lost",
-        "Whether no leader has answered for no_quorum_after, so that no_quorum applies.",
+        "Whether no_quorum applies, because no leader answered within no_quorum_after.",
         |node, out| out.value(node.quorum_lost),
     ),
     gauge(
         "tcpffee_cluster_barred",
-        "Whether the cluster rejects this node, so that it must not serve clients; /api/v1/health says why.",
+        "Whether the cluster bars this node from serving clients; /api/v1/health says why.",
         |node, out| out.value(node.barred.is_some()),
     ),
     gauge(
@@ -205,12 +206,12 @@ const NODE: &[Metric<ClusterNode>] = &[
     ),
     gauge(
         "tcpffee_cluster_snapshot_held_bytes",
-        "Memory that keeps old versions of sticks while a snapshot is being written.",
+        "Memory used by old versions of sticks during a snapshot.",
         |node, out| out.value(node.snapshot_held_bytes),
     ),
     gauge(
         "tcpffee_cluster_groups",
-        "Groups that any node of the cluster has in its configuration.",
+        "Groups configured on at least one node.",
         |node, out| out.value(node.agreed.groups_total),
     ),
     gauge(
@@ -225,17 +226,17 @@ const NODE: &[Metric<ClusterNode>] = &[
     ),
     counter(
         "tcpffee_cluster_waits_total",
-        "Connections that waited for an answer of the cluster.",
+        "Connections that waited for the cluster's answer.",
         |node, out| out.value(node.counts.waits),
     ),
     counter(
         "tcpffee_cluster_asks_total",
-        "Clients for which this node asked the cluster for a group.",
+        "Group assignments that this node requested from the cluster.",
         |node, out| out.value(node.counts.asks),
     ),
     counter(
         "tcpffee_cluster_alone_assignments_total",
-        "Clients to which this node gave a group while no leader answered (no_quorum).",
+        "Group assignments that this node made without a leader (no_quorum).",
         |node, out| out.value(node.counts.alone),
     ),
     counter(
@@ -255,12 +256,12 @@ const NODE: &[Metric<ClusterNode>] = &[
     ),
     counter(
         "tcpffee_cluster_releases_total",
-        "Sticks that may expire again because their last connection ended.",
+        "Sticks that this node stopped keeping alive because their last connection ended.",
         |node, out| out.value(node.counts.releases),
     ),
     counter(
         "tcpffee_cluster_entries_lost_total",
-        "How often this node reported a client's activity, but the cluster had already removed the client's stick.",
+        "How often this node reported activity for a stick that the cluster had already removed.",
         |node, out| out.value(node.counts.lost),
     ),
     counter(
@@ -280,12 +281,13 @@ const NODE: &[Metric<ClusterNode>] = &[
     ),
     counter(
         "tcpffee_cluster_quorum_losses_total",
-        "How often no leader answered for no_quorum_after.",
+        "How often no leader answered within no_quorum_after.",
         |node, out| out.value(node.counts.quorum_losses),
     ),
     gauge(
         "tcpffee_cluster_member_present",
-        "Whether a node was reachable recently. Only such a node's configuration affects the groups' status.",
+        "Whether a node was reachable recently. If not, its configuration does not affect group \
+         status.",
         |node, out| {
             for member in &node.agreed.members {
                 out.add(&[("member", &member.node)], member.present);

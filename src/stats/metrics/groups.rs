@@ -16,7 +16,7 @@ const NO_GROUP: &str = "none";
 pub(super) const SERVICES: &[Metric<Vec<ServiceSummary>>] = &[
     gauge(
         "tcpffee_service_groups",
-        "Groups of a service; the label is empty for the top level of the file.",
+        "Groups of a service; the top-level service has an empty label.",
         |services, out| by_service(services, out, |it| it.groups),
     ),
     gauge(
@@ -62,7 +62,7 @@ const GROUPS: &[Metric<Snapshot>] = &[
     ),
     gauge(
         "tcpffee_group_queued",
-        "Connections that wait for a group because it has reached max_connections.",
+        "Connections queued because their group has reached max_connections.",
         |node, out| by_group(node, out, |group| Some(group.queued)),
     ),
     gauge(

@@ -11,7 +11,7 @@ use crate::util::event_log::Timestamp;
 
 pub const READY: &[Metric<bool>] = &[gauge(
     "tcpffee_ready",
-    "Whether this node should get the traffic, as /api/v1/ready says.",
+    "Whether this node should get traffic (/api/v1/ready).",
     |is_ready, out| out.value(*is_ready),
 )];
 
@@ -23,7 +23,7 @@ pub const METRICS: &[Metric<Snapshot>] = &[
     ),
     gauge(
         "tcpffee_healthy",
-        "Whether this node is healthy, as /api/v1/health says.",
+        "Whether this node is healthy (/api/v1/health).",
         |node, out| out.value(node.is_healthy),
     ),
     gauge(
@@ -33,7 +33,8 @@ pub const METRICS: &[Metric<Snapshot>] = &[
     ),
     gauge(
         "tcpffee_configuration_generation",
-        "Number of the running configuration. It grows when a reload or a DNS answer changes something.",
+        "The running configuration's version. It grows when a reload or a DNS answer changes \
+         something.",
         |node, out| out.value(node.overview.generation),
     ),
     counter(
@@ -51,7 +52,7 @@ pub const METRICS: &[Metric<Snapshot>] = &[
     ),
     gauge(
         "tcpffee_last_reload_success_timestamp_seconds",
-        "Unix time of the last successful reload; before any, the time of the start.",
+        "Unix time of the last successful reload; initially the start time.",
         |node, out| out.value(unix_seconds(node.overview.reloads.last_success)),
     ),
     gauge(
@@ -66,7 +67,7 @@ pub const METRICS: &[Metric<Snapshot>] = &[
     ),
     gauge(
         "tcpffee_open_connections",
-        "Open connections of all ports, limited by max_connections.",
+        "Open connections on all ports, limited by max_connections.",
         |node, out| out.value(node.overview.totals.connections),
     ),
     gauge(
@@ -150,7 +151,7 @@ pub const METRICS: &[Metric<Snapshot>] = &[
     ),
     counter(
         "tcpffee_stick_assignments_total",
-        "Clients that had no valid stick, and were assigned to a group.",
+        "Group assignments for clients without a valid stick.",
         |node, out| out.value(node.overview.sticks.assignments),
     ),
     counter(
@@ -160,12 +161,13 @@ pub const METRICS: &[Metric<Snapshot>] = &[
     ),
     counter(
         "tcpffee_stick_reassignments_total",
-        "Known clients that were moved because their group was Disabled, removed or unreachable.",
+        "Known clients moved because their group was Disabled, removed or unreachable.",
         |node, out| out.value(node.overview.sticks.reassignments),
     ),
     counter(
         "tcpffee_stick_moves_total",
-        "New clients that were moved because their first group was full or unreachable, or could not answer them transparently.",
+        "New clients moved because their first group was full or unreachable, or transparent \
+         proxying to it failed.",
         |node, out| out.value(node.overview.sticks.moves),
     ),
     counter(
