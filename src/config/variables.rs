@@ -52,7 +52,7 @@ variables! {
     STICK_TABLE_SAVE_PATH = "TCPFFEE_STICK_TABLE_SAVE_PATH", "path", "/var/lib/tcpffee/stick_table";
     /// Directory of the cluster's Raft logs.
     RAFT_PATH = "TCPFFEE_RAFT_PATH", "path", "/var/lib/tcpffee/raft";
-    /// This node's `mac_address` in `[[peers]]`. Needed only if no interface has that address.
+    /// This node's `mac_address` in `[[peers]]`. Set it if no interface has that address.
     /// Leave the variable unset if the entry has no `mac_address`.
     ///
     /// With this variable, the node no longer finds its entry by `host`. A value that is no peer's
