@@ -238,7 +238,7 @@ const HEAD: &str = "\
    `tcpffee status`.
 
 With Prometheus, load `alerts.yml` from `/usr/share/doc/tcpffee/examples/` (in the source, `packaging/monitoring/`). Its rules cover
-failed servers and connections, limits, reloads, saves and the cluster. The same folder has
+servers, connections, limits, reloads, saved state and the cluster. The same folder has
 `grafana-dashboard.json`.
 
 ## Scraping
@@ -264,7 +264,7 @@ address,** so let a firewall admit only Prometheus. If Prometheus uses a public 
 - Counters reset at a restart. All survive reloads, and most survive upgrades.
 - Only groups of a named service have the label `service`.
 - Numbered groups, such as `[groups.1]`, have no `name` label, except in `tcpffee_group_status`.
-- A metric has series for at most 1,000 ports, targets or groups. The rest, and removed groups, are summed under the label value `other`.
+- Each metric lists at most 1,000 ports, targets or groups separately. The rest, and removed groups, are summed under the label value `other`.
 - The group `none` stands for connections that ended before they had a group.
 - A standalone node has no `tcpffee_raft_*` or `tcpffee_cluster_*` metrics.
 
