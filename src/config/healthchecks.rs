@@ -44,7 +44,7 @@ settings! {
         /// Number of consecutive failures after which the check is failing.
         fall: u32 = integer(1, 1000), Toml("3"), "2", Live;
         /// Number of consecutive successes after which the check is passing again. With `"manual"`,
-        /// a server that passes and later fails stays out until you run `tcpffee enable`.
+        /// a server that goes from passing to failing stays out until you run `tcpffee enable`.
         ///
         /// A server that comes back too early does more harm than one that comes back late. If no
         /// group of the service is Up, one success usually brings a group back.
@@ -86,7 +86,7 @@ settings! {
             other("array", "up to 32 tables, each with one of the keys send, expect and expect_regex"),
             Empty("[]", "none"), r#"[{ send = "ping" }, { expect = "pong" }]"#, Live;
         /// Program to run for each target, with its arguments. To pass, the program must exit with
-        /// 0. If `steps` has patterns, the program's output must match them too.
+        /// 0. Its output must also match any `expect` or `expect_regex` in `steps`.
         ///
         /// No shell is used. The environment has only `PATH` and these variables for the target:
         /// `TARGET_HOST` as configured, `TARGET_ADDRESS`, `TARGET_PORT` and `TARGET_PROTOCOL`. In
@@ -354,8 +354,8 @@ settings! {
         /// Host header.
         name as "tls_name": Option<String> =
             HOST, Unset("that of the Host header, else of the target"), r#""app.example.net""#, Live;
-        /// PEM file that replaces the system's certificate authorities. It may contain self-signed
-        /// certificates. It is read at each reload.
+        /// PEM file with trusted CA or self-signed certificates. It replaces the system's
+        /// authorities, and is read at each reload.
         ///
         /// Use an absolute path that tcpffee can read. Without this key, the environment variables
         /// `SSL_CERT_FILE` and `SSL_CERT_DIR` can replace the system's authorities.

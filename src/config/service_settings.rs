@@ -67,8 +67,8 @@ settings! {
         /// The same port number may be in both `ports` and `udp_ports`.
         udp_ports: Vec<u16> = PORTS, Empty("[]", "none"), r#"[5060, "10000-10099"]"#, Live, scope Own,
             by table.get("udp_ports").filter(|_| has_ports).and_then(|it| Value::read(&it)).unwrap_or_default();
-        /// How long a stick is kept after its client's last byte and last connection. In a cluster,
-        /// at least 3 seconds.
+        /// How long a stick is kept without traffic or open connections. In a cluster, at least 3
+        /// seconds.
         ///
         /// Set it longer than the longest pause within a session.
         expiration: Duration = seconds(1, YEAR_MS), Unset(r#"required unless `sticky = false` or `key = "everybody"`"#), "10", Live,
@@ -84,8 +84,8 @@ settings! {
         ///
         /// `balance = "least-sticks"` then acts as round robin.
         sticky: bool = Bool, Toml("true"), "false", NewConnections, scope Own;
-        /// Move clients off a backup group once a main group or a lower-numbered backup is Up
-        /// again, see docs/SERVICES.md.
+        /// When a main group or a lower-numbered backup is Up again, move clients off their backup
+        /// group, see docs/SERVICES.md.
         ///
         /// A client moves back with its next connection after all its open connections have ended.
         /// With `key = "everybody"`, open connections are reset first.
@@ -122,8 +122,8 @@ settings! {
         send_proxy_ports: Option<Vec<u16>> =
             other("array", r#"a list of listened ports and ranges such as "6000-6099", each port once"#),
             Unset("all ports"), "[5280]", NewConnections, scope Own;
-        /// Time limit for connecting to a target. Time spent waiting for a full group (see
-        /// `queue_timeout`) is not counted.
+        /// Time limit for connecting to a target. Time in the queue (see `queue_timeout`) is not
+        /// counted.
         ///
         /// If a server refuses the connection, as during a restart, tcpffee retries for this long,
         /// unless the client can get another group.
@@ -133,8 +133,8 @@ settings! {
         /// This is only needed for clients that forget to close, because `tcp_keepalive` detects
         /// dead hosts.
         idle_timeout: Option<Duration> = seconds(1, YEAR_MS), Unset("none"), "600", NewConnections;
-        /// With `"client"`, traffic on any of a client's connections or UDP sessions on this node
-        /// restarts `idle_timeout` for all its connections.
+        /// With `"client"`, a client's connections on this node share one idle timer. The client's
+        /// UDP traffic restarts that timer too.
         ///
         /// An FTP control connection then survives a long transfer. A new connection also restarts
         /// the timeout, and so does an upgrade.
@@ -152,7 +152,7 @@ settings! {
         /// 1 suits DNS, NTP and RADIUS, and 0 suits syslog. Leave this unset if the number of
         /// responses varies.
         udp_responses: Option<u32> = UDP_RESPONSES, Unset("none"), "1", NewConnections;
-        /// Idle time after which the client or the server gets a TCP keep-alive probe.
+        /// Send TCP keep-alive probes to clients and servers after this much idle time.
         ///
         /// Further probes follow at a quarter of this time, and nine unanswered probes close the
         /// connection: by default after 195 s of silence. If sent data stays unacknowledged,
@@ -192,8 +192,8 @@ settings! {
         /// In a cluster, keep this below `expiration`. Otherwise a waiting client's stick can
         /// expire, and the client can lose a Draining group.
         queue_timeout: Duration = seconds(1, HOUR_MS), Toml("5"), "2", NewConnections;
-        /// Load balancers in front of tcpffee that must send a PROXY protocol header (v1 or v2).
-        /// Any client address in their headers is trusted. The list must be the same on all nodes.
+        /// Require a PROXY protocol header (v1 or v2) from these load balancers. Any client address
+        /// in their headers is trusted. The list must be the same on all nodes.
         accept_proxy_from: Vec<IpNetwork> =
             list(256, r#"a network such as "10.0.0.0/8", or a list of them"#), Empty("[]", "none"),
             r#"["10.0.0.0/8", "2001:db8::/32"]"#, NewConnections;

@@ -67,8 +67,8 @@ settings! {
         /// `tcpffee status` warns before the table is full. docs/PERFORMANCE.md has the memory that
         /// a stick takes.
         stick_table_max_entries: usize = integer(1, 1_000_000_000), Toml("1000000"), "200000", Live;
-        /// When the stick table is full, `"refuse"` resets a new client, and `"evict"` removes a
-        /// stick without open connections.
+        /// When the stick table is full, `"refuse"` resets new clients' connections, and `"evict"`
+        /// removes a stick without open connections.
         ///
         /// The order of eviction protects regular clients from a port scan. Clients that never had
         /// data in both directions are evicted first. Clients that came back after a pause of 1 s
@@ -76,8 +76,8 @@ settings! {
         /// either value, the service with the most sticks loses one if another service needs room.
         stick_table_full: StickTableFull =
             Choice(StickTableFull::WORDS), Toml(r#""evict""#), r#""refuse""#, Live;
-        /// Maximum time until a changed stick is synced to disk. It applies if the node is
-        /// standalone or serves alone.
+        /// If the node is standalone or serves alone, changed sticks are synced to disk within this
+        /// time.
         ///
         /// A crash of the process loses at most 0.1 s of changes, because they go to a journal file
         /// at once. During an upgrade on a slow disk, a crash can lose 10 s.
@@ -94,8 +94,8 @@ settings! {
         /// Behind another load balancer, set this a little above the time that its checks need to
         /// take a node out. `shutdown_grace` begins afterwards. An upgrade does not wait.
         shutdown_delay: Duration = seconds(0, DAY_MS), Toml("0"), "25", Live;
-        /// Accept connections to other hosts' addresses, if the packet filter redirects them to
-        /// tcpffee. Needs a capability, see docs/TRANSPARENT.md.
+        /// Accept connections that are addressed to other hosts but redirected here by the packet
+        /// filter. Needs a capability, see docs/TRANSPARENT.md.
         transparent_listen: bool = Bool, Toml("false"), "true", Live;
         /// Address at which the dashboard, the API and the metrics are served. Anyone who can reach
         /// it can read the stick table.

@@ -39,12 +39,11 @@ macro_rules! variables {
 variables! {
     /// Path of the configuration file; `--config` takes precedence.
     CONFIG_PATH = "TCPFFEE_CONFIG_PATH", "path", "/etc/tcpffee/tcpffee.toml";
-    /// One folder for all files that the process writes. `--state` overrides this variable. A
-    /// variable for a single path, such as `TCPFFEE_PID_PATH`, overrides both.
+    /// One folder for all files that the process writes. `--state` overrides this variable.
+    /// Individual paths, such as `TCPFFEE_PID_PATH`, always take precedence.
     STATE_DIR = "TCPFFEE_STATE_DIR", "path", "none";
-    /// Path of the PID file. By default, commands try the systemd unit's
-    /// `/run/tcpffee/tcpffee.pid`, then `/run/tcpffee.pid`. Setting a state folder changes this
-    /// default.
+    /// Path of the PID file. If neither this variable nor a state folder is set, commands try the
+    /// systemd unit's `/run/tcpffee/tcpffee.pid`, then `/run/tcpffee.pid`.
     PID_PATH = "TCPFFEE_PID_PATH", "path", "/run/tcpffee.pid";
     /// Where the states of health checks are saved.
     HEALTHCHECK_SAVE_PATH = "TCPFFEE_HEALTHCHECK_SAVE_PATH", "path", "/var/lib/tcpffee/healthcheck_state";
@@ -52,8 +51,8 @@ variables! {
     STICK_TABLE_SAVE_PATH = "TCPFFEE_STICK_TABLE_SAVE_PATH", "path", "/var/lib/tcpffee/stick_table";
     /// Directory of the cluster's Raft logs.
     RAFT_PATH = "TCPFFEE_RAFT_PATH", "path", "/var/lib/tcpffee/raft";
-    /// This node's `mac_address` in `[[peers]]`. Set it if no interface has that address.
-    /// Leave the variable unset if the entry has no `mac_address`.
+    /// If this node's `mac_address` in `[[peers]]` matches no local interface, repeat that address
+    /// here. Without a `mac_address`, leave this variable unset.
     ///
     /// With this variable, the node no longer finds its entry by `host`. A value that is no peer's
     /// id prevents the start.

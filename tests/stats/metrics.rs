@@ -230,8 +230,8 @@ const HEAD: &str = "\
 1. **The [health page](STATISTICS.md#apiv1health) of each node, `/api/v1/health`.** Alert on
    status 503 or no answer. Do not route traffic by this page, because all nodes can be unhealthy
    and still serve.
-2. **The health page's `warnings`,** such as a failed server or a nearly full stick table. They
-   leave the status at 200.
+2. **The health page's `warnings`,** such as a failed server or a nearly full stick table. Warnings
+   leave the HTTP status at 200.
 3. **Each server, by a [health check](HEALTH_CHECKS.md).** Without checks, dead servers cause only a warning, never status 503.
 4. **The service.** Connect to it from outside, as a client does.
 5. **A pair's virtual IP.** [Node 1 should hold it](PAIR.md#move-the-address-back); check with
@@ -257,14 +257,16 @@ scrape_configs:
 ```
 
 For a Prometheus on another machine, set `stats_bind_socket = \"0.0.0.0:2340\"` and restart. **That also exposes every client's
-address,** so let a firewall admit only Prometheus. If Prometheus uses a public name other than this host's own, list that name in `stats_hosts`.
+address,** so let a firewall admit only Prometheus. If the scrape target is a public DNS alias for
+this host, add the alias to `stats_hosts`.
 
 ## All metrics
 
 - Counters reset at a restart. All survive reloads, and most survive upgrades.
 - Only groups of a named service have the label `service`.
 - Numbered groups, such as `[groups.1]`, have no `name` label, except in `tcpffee_group_status`.
-- Each metric lists at most 1,000 ports, targets or groups separately. The rest, and removed groups, are summed under the label value `other`.
+- Each metric lists at most 1,000 ports, targets or groups separately. The rest are summed under the
+  label value `other`, which also includes removed groups.
 - The group `none` stands for connections that ended before they had a group.
 - A standalone node has no `tcpffee_raft_*` or `tcpffee_cluster_*` metrics.
 

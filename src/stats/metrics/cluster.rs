@@ -118,8 +118,8 @@ const RAFT: &[Metric<RaftGroup>] = &[
     ),
     gauge(
         "tcpffee_raft_proposals_waiting",
-        "Queued proposals: to_send counts this node's unsent proposals; at_leader (leader only) \
-         counts all nodes' unanswered proposals.",
+        "Queued proposals. 'to_send' counts this node's unsent proposals. On the leader, \
+         'at_leader' counts unanswered proposals from all nodes.",
         |group, out| {
             out.add(&[("queue", "to_send")], group.proposals_waiting);
             out.add(&[("queue", "at_leader")], group.proposals_at_leader);
@@ -136,7 +136,7 @@ const RAFT: &[Metric<RaftGroup>] = &[
     ),
     gauge(
         "tcpffee_raft_member_lag_entries",
-        "How many entries a node is behind the leader's log; only on the leader.",
+        "Leader only: a node's replication lag, in log entries.",
         |group, out| {
             for member in &group.members {
                 out.add(&[("member", &member.node)], member.lag);
@@ -145,7 +145,7 @@ const RAFT: &[Metric<RaftGroup>] = &[
     ),
     gauge(
         "tcpffee_raft_member_silent_seconds",
-        "Seconds since a node's last message; only on the leader.",
+        "Leader only: seconds since a node's last message.",
         |group, out| {
             for member in &group.members {
                 out.add(&[("member", &member.node)], member.silent_seconds);
@@ -154,7 +154,7 @@ const RAFT: &[Metric<RaftGroup>] = &[
     ),
     gauge(
         "tcpffee_raft_member_snapshot_bytes",
-        "Snapshot bytes that a node has received; only on the leader, during the transfer.",
+        "Leader only, during a snapshot transfer: bytes that a node has received.",
         |group, out| {
             for member in &group.members {
                 out.add(&[("member", &member.node)], member.snapshot_bytes);
@@ -221,7 +221,8 @@ const NODE: &[Metric<ClusterNode>] = &[
     ),
     gauge(
         "tcpffee_cluster_fences",
-        "Changes, such as disabling a group, that may not have reached every node yet; the affected clients wait.",
+        "Changes that may not have reached every node yet, such as disabling a group. Meanwhile, \
+         affected clients wait.",
         |node, out| out.value(node.agreed.fences),
     ),
     counter(
@@ -286,8 +287,8 @@ const NODE: &[Metric<ClusterNode>] = &[
     ),
     gauge(
         "tcpffee_cluster_member_present",
-        "Whether a node was reachable recently. If not, its configuration does not affect group \
-         status.",
+        "Whether a node was reachable recently. Group status ignores the configurations of absent \
+         nodes.",
         |node, out| {
             for member in &node.agreed.members {
                 out.add(&[("member", &member.node)], member.present);

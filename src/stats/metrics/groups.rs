@@ -112,7 +112,7 @@ const GROUPS: &[Metric<Snapshot>] = &[
 const TRAFFIC: &[Metric<GroupTraffic>] = &[
     counter(
         "tcpffee_group_connections_total",
-        "Connections assigned to a group, including those that its target refused.",
+        "Connections assigned to a group, even if the target refused them.",
         |traffic, out| out.value(traffic.connections_total),
     ),
     counter(

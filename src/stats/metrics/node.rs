@@ -166,8 +166,8 @@ pub const METRICS: &[Metric<Snapshot>] = &[
     ),
     counter(
         "tcpffee_stick_moves_total",
-        "New clients moved because their first group was full or unreachable, or transparent \
-         proxying to it failed.",
+        "New clients moved because their first group was full or unreachable, or because \
+         transparent proxying failed.",
         |node, out| out.value(node.overview.sticks.moves),
     ),
     counter(
@@ -254,13 +254,15 @@ fn unix_seconds(time: Timestamp) -> f64 {
 
 pub(super) const KEYS_MISSING: &[Metric<u64>] = &[counter(
     "tcpffee_keys_missing_total",
-    "Connections and UDP sessions identified by address because their first message had no key.",
+    "Connections and UDP sessions whose first message had no key. The client's address was used \
+     instead.",
     |&count, out| out.value(count),
 )];
 
 pub(super) const LOST_SESSIONS: &[Metric<Recovered>] = &[counter(
     "tcpffee_lost_sessions_total",
-    "Sessions that a dead node or crashed process left behind. TCP connections are reset, and UDP sessions are continued.",
+    "Sessions left behind by a dead node or crashed process. TCP connections are reset, and UDP \
+     sessions are continued.",
     |counts, out| {
         for (action, count) in [
             ("reset_at_client", &counts.reset_at_client),
