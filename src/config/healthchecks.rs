@@ -44,15 +44,15 @@ settings! {
         /// Number of consecutive failures after which the check is failing.
         fall: u32 = integer(1, 1000), Toml("3"), "2", Live;
         /// Number of consecutive successes after which the check is passing again. With `"manual"`,
-        /// a server that goes from passing to failing stays out until you run `tcpffee enable`.
+        /// a server that worked and then failed stays out until you run `tcpffee enable`.
         ///
         /// A server that comes back too early does more harm than one that comes back late. If no
         /// group of the service is Up, one success usually brings a group back.
         rise: u32 =
             other("integer or string", r#"an integer from 1 to 1000, or "manual""#), Toml("5"), "2", Live,
             by table.get("rise").and_then(|it| rise(&it)).unwrap_or(DEFAULT_RISE);
-        /// Status of the group while the check is failing. With `"Up"`, the result is only
-        /// reported.
+        /// Status of the group while the check is failing. With `"Up"`, failures are shown but do
+        /// not affect clients.
         ///
         /// Choose `"Disabled"` if clients must leave a server that fails its check but still
         /// accepts connections. Otherwise keep the default: clients leave a dead server anyway.
@@ -86,7 +86,7 @@ settings! {
             other("array", "up to 32 tables, each with one of the keys send, expect and expect_regex"),
             Empty("[]", "none"), r#"[{ send = "ping" }, { expect = "pong" }]"#, Live;
         /// Program to run for each target, with its arguments. To pass, the program must exit with
-        /// 0. Its output must also match any `expect` or `expect_regex` in `steps`.
+        /// 0. To test its output too, put `expect` or `expect_regex` in `steps`.
         ///
         /// No shell is used. The environment has only `PATH` and these variables for the target:
         /// `TARGET_HOST` as configured, `TARGET_ADDRESS`, `TARGET_PORT` and `TARGET_PROTOCOL`. In
@@ -347,15 +347,15 @@ const FILE: ValueType = text("the path of a file", is_path);
 settings! {
     /// The TLS settings of a health check: the keys that begin with `tls`.
     pub struct TlsCheck in "groups.N.healthchecks[].", read(table) {
-        /// Use TLS 1.2 or 1.3 for the check's `steps` or HTTP request. Without steps or a request,
-        /// only the handshake is tested.
+        /// Use TLS 1.2 or 1.3 for the check's `steps` or HTTP request. A check that has neither
+        /// tests only the TLS handshake.
         is_on as "tls": bool = Bool, Toml("false"), "true", Live;
         /// Server name that is sent as SNI, expected in the certificate, and used as the default
         /// Host header.
         name as "tls_name": Option<String> =
             HOST, Unset("that of the Host header, else of the target"), r#""app.example.net""#, Live;
-        /// PEM file with trusted CA or self-signed certificates. It replaces the system's
-        /// authorities, and is read at each reload.
+        /// PEM file with the certificates (CA or self-signed) to trust instead of the system's. It
+        /// is read at each reload.
         ///
         /// Use an absolute path that tcpffee can read. Without this key, the environment variables
         /// `SSL_CERT_FILE` and `SSL_CERT_DIR` can replace the system's authorities.

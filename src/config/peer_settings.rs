@@ -110,8 +110,8 @@ settings! {
         host: String =
             text("an IP address or a host name", is_host), Required, r#""proxy-a.example""#, Live;
         /// The node's id, in MAC address format. For an existing node, write the id that
-        /// `/api/v1/peers` shows. For a new node, write an interface's MAC address, or the node's
-        /// `TCPFFEE_MAC_ADDRESS`.
+        /// `/api/v1/peers` shows. For a new node, normally write the MAC address of one of its
+        /// interfaces.
         ///
         /// The id must never change. Without this key, the id is derived from `host`, and the node
         /// recognises its own entry by its host name or its addresses, see docs/CLUSTER.md.

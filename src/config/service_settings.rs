@@ -67,14 +67,14 @@ settings! {
         /// The same port number may be in both `ports` and `udp_ports`.
         udp_ports: Vec<u16> = PORTS, Empty("[]", "none"), r#"[5060, "10000-10099"]"#, Live, scope Own,
             by table.get("udp_ports").filter(|_| has_ports).and_then(|it| Value::read(&it)).unwrap_or_default();
-        /// How long a stick is kept without traffic or open connections. In a cluster, at least 3
-        /// seconds.
+        /// A stick expires once its client has had no traffic and no open connection for this long.
+        /// In a cluster, the minimum is 3 seconds.
         ///
         /// Set it longer than the longest pause within a session.
         expiration: Duration = seconds(1, YEAR_MS), Unset(r#"required unless `sticky = false` or `key = "everybody"`"#), "10", Live,
             by table.setting("expiration", &Some(LONGEST_EXPIRATION)).unwrap_or(LONGEST_EXPIRATION);
-        /// What identifies a client, see docs/SERVICES.md. Changing the top-level `key` needs a
-        /// restart. In a named service, a reload is enough.
+        /// What identifies a client, see docs/SERVICES.md. Changing `key` needs a restart at the
+        /// top level, but only a reload in `[services.NAME]`.
         ///
         /// If a reload changes a named service's key, all its clients are treated as new clients.
         key: Option<ClientKey> =
@@ -84,8 +84,8 @@ settings! {
         ///
         /// `balance = "least-sticks"` then acts as round robin.
         sticky: bool = Bool, Toml("true"), "false", NewConnections, scope Own;
-        /// When a main group or a lower-numbered backup is Up again, move clients off their backup
-        /// group, see docs/SERVICES.md.
+        /// Move clients off a backup group when a preferred group is Up again, see
+        /// docs/SERVICES.md.
         ///
         /// A client moves back with its next connection after all its open connections have ended.
         /// With `key = "everybody"`, open connections are reset first.
@@ -133,8 +133,8 @@ settings! {
         /// This is only needed for clients that forget to close, because `tcp_keepalive` detects
         /// dead hosts.
         idle_timeout: Option<Duration> = seconds(1, YEAR_MS), Unset("none"), "600", NewConnections;
-        /// With `"client"`, a client's connections on this node share one idle timer. The client's
-        /// UDP traffic restarts that timer too.
+        /// With `"client"`, any TCP or UDP traffic of a client restarts `idle_timeout` for all its
+        /// connections on this node.
         ///
         /// An FTP control connection then survives a long transfer. A new connection also restarts
         /// the timeout, and so does an upgrade.
@@ -146,8 +146,9 @@ settings! {
         ///
         /// Set it longer than the keep-alive interval of tunnels and telephones.
         udp_timeout: Duration = seconds(1, YEAR_MS), Toml("30"), "120", NewConnections;
-        /// End a UDP session once the server has sent this many responses per client datagram. With
-        /// 0 and `sticky = false`, each datagram is balanced separately, see docs/UDP.md.
+        /// Number of responses expected for each datagram from the client. The UDP session ends
+        /// once all have arrived. With 0 and `sticky = false`, each datagram is balanced
+        /// separately, see docs/UDP.md.
         ///
         /// 1 suits DNS, NTP and RADIUS, and 0 suits syslog. Leave this unset if the number of
         /// responses varies.

@@ -67,8 +67,8 @@ settings! {
         /// `tcpffee status` warns before the table is full. docs/PERFORMANCE.md has the memory that
         /// a stick takes.
         stick_table_max_entries: usize = integer(1, 1_000_000_000), Toml("1000000"), "200000", Live;
-        /// When the stick table is full, `"refuse"` resets new clients' connections, and `"evict"`
-        /// removes a stick without open connections.
+        /// What happens to a new client when the stick table is full. `"refuse"` resets its
+        /// connection. `"evict"` makes room by forgetting a client that has no open connection.
         ///
         /// The order of eviction protects regular clients from a port scan. Clients that never had
         /// data in both directions are evicted first. Clients that came back after a pause of 1 s
@@ -76,8 +76,8 @@ settings! {
         /// either value, the service with the most sticks loses one if another service needs room.
         stick_table_full: StickTableFull =
             Choice(StickTableFull::WORDS), Toml(r#""evict""#), r#""refuse""#, Live;
-        /// If the node is standalone or serves alone, changed sticks are synced to disk within this
-        /// time.
+        /// Changed sticks are synced to disk within this time. In a cluster, this applies only
+        /// while the node serves alone.
         ///
         /// A crash of the process loses at most 0.1 s of changes, because they go to a journal file
         /// at once. During an upgrade on a slow disk, a crash can lose 10 s.
@@ -89,7 +89,8 @@ settings! {
         /// if other nodes take the new clients. Connections to an address that this host has lost
         /// are cut at once.
         shutdown_grace: Duration = seconds(0, DAY_MS), Toml("30"), "300", Live;
-        /// How long a stopping node keeps serving after `/api/v1/ready` changes to "not ready".
+        /// At a stop, `/api/v1/ready` says "not ready" at once, but the node keeps serving for this
+        /// long.
         ///
         /// Behind another load balancer, set this a little above the time that its checks need to
         /// take a node out. `shutdown_grace` begins afterwards. An upgrade does not wait.
@@ -139,7 +140,7 @@ settings! {
         /// With `"assign"`, a client that reaches both sides of a divided network may get a
         /// different group on each side. A node that has never joined its cluster always refuses.
         no_quorum: NoQuorum = Choice(NoQuorum::WORDS), Toml(r#""assign""#), r#""refuse""#, Live;
-        /// `no_quorum` applies after this long without a leader.
+        /// How long a node waits for a leader before it follows the `no_quorum` setting.
         ///
         /// For a pair behind one virtual IP, set 0.3, see docs/PAIR.md. Otherwise keep it longer than
         /// an election takes.

@@ -39,11 +39,11 @@ macro_rules! variables {
 variables! {
     /// Path of the configuration file; `--config` takes precedence.
     CONFIG_PATH = "TCPFFEE_CONFIG_PATH", "path", "/etc/tcpffee/tcpffee.toml";
-    /// One folder for all files that the process writes. `--state` overrides this variable.
-    /// Individual paths, such as `TCPFFEE_PID_PATH`, always take precedence.
+    /// One folder for all files that the process writes. `--state` overrides this variable. A
+    /// variable for one path, such as `TCPFFEE_PID_PATH`, overrides both.
     STATE_DIR = "TCPFFEE_STATE_DIR", "path", "none";
-    /// Path of the PID file. If neither this variable nor a state folder is set, commands try the
-    /// systemd unit's `/run/tcpffee/tcpffee.pid`, then `/run/tcpffee.pid`.
+    /// Path of the PID file. By default, commands look for `/run/tcpffee/tcpffee.pid` (used under
+    /// systemd), then for `/run/tcpffee.pid`.
     PID_PATH = "TCPFFEE_PID_PATH", "path", "/run/tcpffee.pid";
     /// Where the states of health checks are saved.
     HEALTHCHECK_SAVE_PATH = "TCPFFEE_HEALTHCHECK_SAVE_PATH", "path", "/var/lib/tcpffee/healthcheck_state";
@@ -51,8 +51,8 @@ variables! {
     STICK_TABLE_SAVE_PATH = "TCPFFEE_STICK_TABLE_SAVE_PATH", "path", "/var/lib/tcpffee/stick_table";
     /// Directory of the cluster's Raft logs.
     RAFT_PATH = "TCPFFEE_RAFT_PATH", "path", "/var/lib/tcpffee/raft";
-    /// If this node's `mac_address` in `[[peers]]` matches no local interface, repeat that address
-    /// here. Without a `mac_address`, leave this variable unset.
+    /// Tells a node which `mac_address` in `[[peers]]` is its own. Set it only if the node's entry
+    /// has a `mac_address` that matches no local interface.
     ///
     /// With this variable, the node no longer finds its entry by `host`. A value that is no peer's
     /// id prevents the start.

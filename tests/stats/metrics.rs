@@ -257,16 +257,16 @@ scrape_configs:
 ```
 
 For a Prometheus on another machine, set `stats_bind_socket = \"0.0.0.0:2340\"` and restart. **That also exposes every client's
-address,** so let a firewall admit only Prometheus. If the scrape target is a public DNS alias for
-this host, add the alias to `stats_hosts`.
+address,** so let a firewall admit only Prometheus. If Prometheus reaches this host by a public DNS
+alias, add the alias to `stats_hosts`.
 
 ## All metrics
 
-- Counters reset at a restart. All survive reloads, and most survive upgrades.
+- Counters reset at a restart. A reload keeps all counters, and an upgrade keeps most.
 - Only groups of a named service have the label `service`.
 - Numbered groups, such as `[groups.1]`, have no `name` label, except in `tcpffee_group_status`.
 - Each metric lists at most 1,000 ports, targets or groups separately. The rest are summed under the
-  label value `other`, which also includes removed groups.
+  label value `other`. Removed groups are counted there too.
 - The group `none` stands for connections that ended before they had a group.
 - A standalone node has no `tcpffee_raft_*` or `tcpffee_cluster_*` metrics.
 

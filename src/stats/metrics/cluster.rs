@@ -176,7 +176,7 @@ const NODE: &[Metric<ClusterNode>] = &[
     ),
     gauge(
         "tcpffee_cluster_quorum_lost",
-        "Whether no_quorum applies, because no leader answered within no_quorum_after.",
+        "1 while this node has no leader and follows the no_quorum setting.",
         |node, out| out.value(node.quorum_lost),
     ),
     gauge(
@@ -201,7 +201,7 @@ const NODE: &[Metric<ClusterNode>] = &[
     ),
     gauge(
         "tcpffee_cluster_records",
-        "Clients that this node tracks because they have open connections or unreported activity.",
+        "Connected or recently active clients that this node tracks.",
         |node, out| out.value(node.records),
     ),
     gauge(
@@ -221,7 +221,7 @@ const NODE: &[Metric<ClusterNode>] = &[
     ),
     gauge(
         "tcpffee_cluster_fences",
-        "Changes that may not have reached every node yet, such as disabling a group. Meanwhile, \
+        "Changes, such as disabling a group, that may not have reached every node yet. Meanwhile, \
          affected clients wait.",
         |node, out| out.value(node.agreed.fences),
     ),
@@ -257,12 +257,12 @@ const NODE: &[Metric<ClusterNode>] = &[
     ),
     counter(
         "tcpffee_cluster_releases_total",
-        "Sticks that this node stopped keeping alive because their last connection ended.",
+        "How often this node told the cluster that a client's last connection had ended.",
         |node, out| out.value(node.counts.releases),
     ),
     counter(
         "tcpffee_cluster_entries_lost_total",
-        "How often this node reported activity for a stick that the cluster had already removed.",
+        "How often this node tried to renew a stick that the cluster had already removed.",
         |node, out| out.value(node.counts.lost),
     ),
     counter(
@@ -282,13 +282,13 @@ const NODE: &[Metric<ClusterNode>] = &[
     ),
     counter(
         "tcpffee_cluster_quorum_losses_total",
-        "How often no leader answered within no_quorum_after.",
+        "How often this node had no leader for longer than no_quorum_after.",
         |node, out| out.value(node.counts.quorum_losses),
     ),
     gauge(
         "tcpffee_cluster_member_present",
-        "Whether a node was reachable recently. Group status ignores the configurations of absent \
-         nodes.",
+        "Whether a node was reachable recently. At 0, its configuration no longer affects any \
+         group's status.",
         |node, out| {
             for member in &node.agreed.members {
                 out.add(&[("member", &member.node)], member.present);

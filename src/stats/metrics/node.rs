@@ -166,8 +166,7 @@ pub const METRICS: &[Metric<Snapshot>] = &[
     ),
     counter(
         "tcpffee_stick_moves_total",
-        "New clients moved because their first group was full or unreachable, or because \
-         transparent proxying failed.",
+        "New clients moved because their first group was full or unreachable.",
         |node, out| out.value(node.overview.sticks.moves),
     ),
     counter(
