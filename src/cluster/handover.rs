@@ -91,7 +91,7 @@ impl Cluster {
 
     /// Prepares for an upgrade: hands leadership to another node, if possible, and waits until this
     /// node has a lease in both Raft groups. A node that already serves without a leader skips both
-    /// steps.
+    /// steps. In a pair, the new process must still wait for an election when it rejoins.
     ///
     /// # Errors
     /// A Raft group has a fault, or no leader responds in time. A new process could then not serve

@@ -51,8 +51,8 @@ variables! {
     STICK_TABLE_SAVE_PATH = "TCPFFEE_STICK_TABLE_SAVE_PATH", "path", "/var/lib/tcpffee/stick_table";
     /// Directory of the cluster's Raft logs.
     RAFT_PATH = "TCPFFEE_RAFT_PATH", "path", "/var/lib/tcpffee/raft";
-    /// Tells a node which `mac_address` in `[[peers]]` is its own. Set it only if the node's entry
-    /// has a `mac_address` that matches no local interface.
+    /// Tells a node which `mac_address` in `[[peers]]` is its own. Set it if no local interface has
+    /// that address. Leave it unset if the node's entry has no `mac_address`.
     ///
     /// With this variable, the node no longer finds its entry by `host`. A value that is no peer's
     /// id prevents the start.

@@ -182,6 +182,8 @@ impl Misses {
 
     /// Ends the series of misses, because the target works. Its clients count as never answered from
     /// now on, so that one client whose secret has become wrong does not blame the target again.
+    ///
+    /// A TCP target counts as working if it answers a client or a check, or keeps a connection open.
     pub fn clear(&self) {
         if !self.has_any.load(Ordering::Relaxed) {
             return;

@@ -119,6 +119,8 @@ impl Statuses {
         }
         state::batch(|| {
             for group in groups() {
+                // An awaited group comes back after one successful check. A group that an order
+                // or a hold keeps out is not awaited.
                 let is_awaited = is_outage && group.intended_status() == Status::Up;
                 group.health.set_awaited(is_awaited, now);
             }

@@ -1,6 +1,9 @@
 //! Holds the session lists of other processes, and decides when their sessions are lost: when this host
 //! gets their address, and no node that answers still has it. Another node's TCP connections are lost only
 //! if the address also stays here, because that node may just be frozen. This module does no I/O.
+//!
+//! With the packaged keepalived file, a frozen node gets its address back only if it has the higher
+//! priority and never lost its link.
 
 #[cfg(test)]
 mod tests;

@@ -230,7 +230,8 @@ impl Synchronizer {
     /// Returns whether open connections must be checked against the groups' statuses again. That is
     /// so if the agreed state has changed, or this node was cut off, since the last check. A group
     /// may have been disabled and enabled again in between. A claim that moves the stick of
-    /// `key = "everybody"` needs that check too.
+    /// `key = "everybody"` needs that check too: with `on_disabled = "reset"`, every node resets
+    /// its connections to the group that has lost the stick.
     fn has_missed_changes(&mut self, log: &LogView) -> bool {
         let node = &self.link.node;
         let now = (

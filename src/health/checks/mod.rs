@@ -129,6 +129,9 @@ pub(crate) struct Check {
     /// The id that the check had before a reload changed it. This node votes under that id until
     /// the other nodes have the change too. Otherwise each version of the check would have fewer
     /// voters, and one node with a broken link could take a healthy server out.
+    ///
+    /// The former id is lost at a restart or upgrade. Each version of the check then has its own
+    /// vote.
     former_id: Option<CheckId>,
     pub definition: Arc<HealthCheck>,
     /// The state that decides the group's status: the state that the cluster has agreed on, or else

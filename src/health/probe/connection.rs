@@ -79,6 +79,8 @@ impl Connection {
     /// ACK by 200 ms (see [`begin_connect`]), so the reset arrives first and the handshake never
     /// completes. Otherwise MySQL and other servers would count the connection as a failed login,
     /// and block this host's address.
+    ///
+    /// A Unix socket has no handshake, so its server does see the check.
     pub fn abort(self) {
         if self.target.is_some() {
             // Ignore an error: the server then sees a normal close, and the check has still passed.

@@ -42,6 +42,7 @@ struct RecentConnects {
 
 impl RecentConnects {
     /// Counts a connect. Returns how many ports such connections may occupy, open or in TIME_WAIT.
+    /// The result can be too high, because a port skips TIME_WAIT if the server closes first.
     fn add(&mut self, load: Load, now: Millis) -> usize {
         let period = now.0 / TIME_WAIT_MS;
         self.counts = match period.wrapping_sub(std::mem::replace(&mut self.period, period)) {

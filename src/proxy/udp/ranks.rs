@@ -230,6 +230,9 @@ impl Ranks<'_> {
 impl Ranks<'_> {
     /// Returns the best session to evict, of any rank. An unanswered session is chosen only if
     /// `can_end` returns true for it.
+    ///
+    /// Normally, sessions with one exchange are evicted first, then unanswered ones. Idle
+    /// long-lived sessions are evicted only if they far outnumber the rest.
     pub fn least_needed(
         &mut self,
         can_end: impl Fn(SessionId) -> bool,

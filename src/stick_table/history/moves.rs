@@ -52,6 +52,7 @@ pub(super) fn log_move(key: KeyRef<'_>, departure: &Departure, to: &GroupNote) {
             .take_if(|(start, _)| start.elapsed() >= PERIOD);
         let (_, moves) = recent.period.get_or_insert_with(|| (Instant::now(), 0));
         *moves += 1;
+        // Hold back even an import's first moves, so that a large import gets only a summary.
         let may_be_mass = *moves > MAX_LINES || cause == Cause::Imported;
         if !may_be_mass || threads::spawn("moves", move || await_end(cause)).is_err() {
             return log::info!(target: LOG_TARGET, "{}", line());

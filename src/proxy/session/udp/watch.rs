@@ -31,6 +31,7 @@ const LEAVE_REQUEST_INTERVAL: Duration = Duration::from_millis(400);
 /// Methods that carry out the decisions of `decide::flow`.
 impl Session<Udp> {
     /// Returns the `udp_timeout` of the session's group, or else of its service.
+    /// A reload does not change the `udp_timeout` of an open session, but an upgrade does.
     pub(super) fn udp_timeout(&self) -> Duration {
         let of_group = self.assigned_group().and_then(|group| group.udp_timeout);
         of_group.unwrap_or(self.config().udp_timeout)

@@ -1,4 +1,6 @@
 //! Derives the events of the clients' history from the changes of replicated sticks.
+//!
+//! Each node records the moves of the whole cluster, except while it is cut off from the majority.
 
 use tcpffee_raft::ids::{Index, LogTime};
 

@@ -11,7 +11,8 @@
 //! | a missing group fails its checks | the nodes that have the group act on their vote | `verdicts.rs` |
 //!
 //! The first two rules need `no_quorum = "assign"`, and leave out `key = "everybody"`. They act only
-//! on a client's own connection, so a node without clients moves nobody.
+//! on a client's own connection, so a node without clients moves nobody. Where these two rules do
+//! not apply, a new sticky service starts only when every node has loaded it.
 
 mod clients;
 mod last_resort;
