@@ -147,8 +147,8 @@ settings! {
         ///
         /// Choose `"reset"` if a broken server may keep its connections open.
         on_disabled: OnDisabled = Choice(OnDisabled::WORDS), Toml(r#""keep""#), r#""reset""#, Live, scope Inherited;
-        /// Reset a group's connections after it has been Draining for this long, even if a failing
-        /// check caused the drain.
+        /// Reset each connection that stays open this long while its group is Draining. This also
+        /// applies if a failing check caused the drain.
         drain_timeout: Option<Duration> = seconds(1, YEAR_MS), Unset("none"), "3600", Live, scope Inherited;
         /// Overrides the service's `udp_timeout` for this group.
         udp_timeout: Option<Duration> =

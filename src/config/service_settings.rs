@@ -134,7 +134,7 @@ settings! {
         /// dead hosts.
         idle_timeout: Option<Duration> = seconds(1, YEAR_MS), Unset("none"), "600", NewConnections;
         /// With `"client"`, any TCP or UDP traffic of a client restarts `idle_timeout` for all its
-        /// connections on this node.
+        /// connections to this service on this node.
         ///
         /// An FTP control connection then survives a long transfer. A new connection also restarts
         /// the timeout, and so does an upgrade.
@@ -228,8 +228,8 @@ settings! {
             Unset("none"), r#"["192.0.2.20", "192.0.2.21"]"#, Live, scope Own, by lists::texts(table, "servers");
         /// A host name that is looked up every 5 s. Each of its addresses becomes a group.
         ///
-        /// If a server's address leaves the name, its clients go elsewhere, unless they have an
-        /// open connection. A failed lookup removes no server, see docs/SERVICES.md.
+        /// If a server's address leaves DNS, its clients go elsewhere after 30 s, unless they have
+        /// an open connection. A failed lookup removes no server, see docs/SERVICES.md.
         discover: Option<String> =
             text("a host name, with a port or without", discovered_groups::is_discoverable),
             Unset("none"),

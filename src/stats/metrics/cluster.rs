@@ -176,7 +176,7 @@ const NODE: &[Metric<ClusterNode>] = &[
     ),
     gauge(
         "tcpffee_cluster_quorum_lost",
-        "1 while this node has no leader and follows the no_quorum setting.",
+        "1 while this node follows the no_quorum setting, normally because no leader answers.",
         |node, out| out.value(node.quorum_lost),
     ),
     gauge(
@@ -242,7 +242,8 @@ const NODE: &[Metric<ClusterNode>] = &[
     ),
     counter(
         "tcpffee_cluster_alone_yielded_total",
-        "Clients that got different groups on two nodes while one node served alone.",
+        "Sticks that this node made while serving alone, and that conflicted with the cluster's or \
+         could not be stored.",
         |node, out| out.value(node.counts.yielded),
     ),
     counter(

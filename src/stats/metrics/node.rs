@@ -161,7 +161,7 @@ pub const METRICS: &[Metric<Snapshot>] = &[
     ),
     counter(
         "tcpffee_stick_reassignments_total",
-        "Known clients moved because their group was Disabled, removed or unreachable.",
+        "Known clients moved, for example because their group was Disabled, removed or unreachable.",
         |node, out| out.value(node.overview.sticks.reassignments),
     ),
     counter(
@@ -260,8 +260,8 @@ pub(super) const KEYS_MISSING: &[Metric<u64>] = &[counter(
 
 pub(super) const LOST_SESSIONS: &[Metric<Recovered>] = &[counter(
     "tcpffee_lost_sessions_total",
-    "Sessions left behind by a dead node or crashed process. TCP connections are reset, and UDP \
-     sessions are continued.",
+    "Sessions left behind by a dead node or crashed process, by action taken. A TCP connection \
+     counts twice if both its ends are reset.",
     |counts, out| {
         for (action, count) in [
             ("reset_at_client", &counts.reset_at_client),
