@@ -166,7 +166,7 @@ pub const METRICS: &[Metric<Snapshot>] = &[
     ),
     counter(
         "tcpffee_stick_moves_total",
-        "New clients moved because their first group was full or unreachable.",
+        "New clients moved, for example because their first group was full or unreachable.",
         |node, out| out.value(node.overview.sticks.moves),
     ),
     counter(
