@@ -137,7 +137,7 @@ settings! {
         /// group has recovered.
         backup: BackupRank =
             other("boolean or integer", "true, false, or an integer from 1 to 255"), Toml("false"), "2", Live;
-        /// Time over which a recovered or newly added group rises to its full share of new clients.
+        /// How long a recovered or newly added group takes to reach its full share of new clients.
         ///
         /// The share starts at 1% of `weight` and rises evenly, with any `balance`. Afterwards the
         /// group catches up with at most 1.5 times its share. In a cluster, each node keeps its own
@@ -147,8 +147,8 @@ settings! {
         ///
         /// Choose `"reset"` if a broken server may keep its connections open.
         on_disabled: OnDisabled = Choice(OnDisabled::WORDS), Toml(r#""keep""#), r#""reset""#, Live, scope Inherited;
-        /// Reset each connection that stays open this long while its group is Draining. This also
-        /// applies if a failing check caused the drain.
+        /// How long each connection may stay open while its group is Draining. The connection is
+        /// then reset, even if a failing check caused the drain.
         drain_timeout: Option<Duration> = seconds(1, YEAR_MS), Unset("none"), "3600", Live, scope Inherited;
         /// Overrides the service's `udp_timeout` for this group.
         udp_timeout: Option<Duration> =
@@ -168,8 +168,8 @@ settings! {
         /// Overrides the service's `udp_responses` for this group.
         udp_responses: Option<u32> =
             UDP_RESPONSES, Unset("the general `udp_responses`"), "2", NewConnections;
-        /// Whether the PROXY protocol header precedes only the first datagram of a UDP session or
-        /// check, or every datagram.
+        /// Which UDP datagrams get a PROXY protocol header: all, or only the first of each session.
+        /// Health checks do the same.
         ///
         /// The protocol's specification, dnsdist, Unbound and PowerDNS need `"every"`. Servers that
         /// were written for nginx may need `"first"`.

@@ -44,8 +44,8 @@ settings! {
         bind_addrs as "bind_addr": Vec<IpAddr> =
             list(64, "an IP address, or a list of different ones"), Toml(r#""0.0.0.0""#),
             r#"["192.0.2.10", "2001:db8::10"]"#, Live;
-        /// Make `"::"` in `bind_addr` listen on IPv6 only, which leaves IPv4 to other programs or
-        /// services.
+        /// With `true`, the address `"::"` accepts only IPv6 clients, which leaves IPv4 to other
+        /// programs or services.
         ///
         /// If a reload sets this, a UDP port stays taken for IPv4 until its open sessions have
         /// ended.
@@ -133,8 +133,8 @@ settings! {
         /// This is only needed for clients that forget to close, because `tcp_keepalive` detects
         /// dead hosts.
         idle_timeout: Option<Duration> = seconds(1, YEAR_MS), Unset("none"), "600", NewConnections;
-        /// With `"client"`, any TCP or UDP traffic of a client restarts `idle_timeout` for all its
-        /// connections to this service on this node.
+        /// With `"client"`, `idle_timeout` closes a connection only if its client is idle on all
+        /// ports of the service. Only traffic through this node counts.
         ///
         /// An FTP control connection then survives a long transfer. A new connection also restarts
         /// the timeout, and so does an upgrade.
@@ -187,8 +187,8 @@ settings! {
         ///
         /// In contrast, `max_connections` in a named service is a limit for each of its servers.
         max_service_connections: Option<usize> = integer(1, 10_000_000), Unset("none"), "5000", Live, scope Own;
-        /// How long a connection may wait, in total, for room in groups that have reached their
-        /// `max_connections`.
+        /// How long a connection may wait in total while groups are full
+        /// (`groups.N.max_connections`).
         ///
         /// In a cluster, keep this below `expiration`. Otherwise a waiting client's stick can
         /// expire, and the client can lose a Draining group.

@@ -119,8 +119,8 @@ settings! {
         /// Heartbeats must be that frequent because they renew each node's permission to use its
         /// own copy of the stick table. Distant nodes need no larger value.
         raft_heartbeat: Duration = seconds(1, 10_000), Toml("0.05"), "0.1", Restart;
-        /// A node starts an election if the leader is silent for a random time within these bounds.
-        /// Both bounds must be at least twice `raft_heartbeat`.
+        /// How long the leader may be silent before a node starts an election. Each node picks a
+        /// random time between these two values. Both must be at least twice `raft_heartbeat`.
         ///
         /// New clients wait about this long when the leader is lost. Raise it for distant nodes,
         /// but keep it below `no_quorum_after`.
@@ -140,7 +140,7 @@ settings! {
         /// With `"assign"`, a client that reaches both sides of a divided network may get a
         /// different group on each side. A node that has never joined its cluster always refuses.
         no_quorum: NoQuorum = Choice(NoQuorum::WORDS), Toml(r#""assign""#), r#""refuse""#, Live;
-        /// How long a node waits for a leader before it follows the `no_quorum` setting.
+        /// How long a node waits for a leader. After this time, `no_quorum` takes effect.
         ///
         /// For a pair behind one virtual IP, set 0.3, see docs/PAIR.md. Otherwise keep it longer than
         /// an election takes.

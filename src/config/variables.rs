@@ -39,8 +39,8 @@ macro_rules! variables {
 variables! {
     /// Path of the configuration file; `--config` takes precedence.
     CONFIG_PATH = "TCPFFEE_CONFIG_PATH", "path", "/etc/tcpffee/tcpffee.toml";
-    /// One folder for all files that the process writes. `--state` overrides this variable. A
-    /// variable for one path, such as `TCPFFEE_PID_PATH`, overrides both.
+    /// One folder for all files that the process writes. `--state` overrides this variable. To put
+    /// one file elsewhere, set that file's variable, such as `TCPFFEE_PID_PATH`.
     STATE_DIR = "TCPFFEE_STATE_DIR", "path", "none";
     /// Path of the PID file. By default, commands look for `/run/tcpffee/tcpffee.pid` (used under
     /// systemd), then for `/run/tcpffee.pid`.

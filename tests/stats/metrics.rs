@@ -234,8 +234,8 @@ const HEAD: &str = "\
    leave the HTTP status at 200.
 3. **Each server, by a [health check](HEALTH_CHECKS.md).** Without checks, dead servers cause only a warning, never status 503.
 4. **The service.** Connect to it from outside, as a client does.
-5. **A pair's virtual IP.** [Node 1 should hold it](PAIR.md#move-the-address-back); check with
-   `tcpffee status`.
+5. **A pair's virtual IP.** [Node 1 should hold it](PAIR.md#move-the-address-back); check
+   `tcpffee status`, or `virtual_ips` in `/api/v1/`. Also check that keepalived runs on both nodes.
 
 With Prometheus, load `alerts.yml` from `/usr/share/doc/tcpffee/examples/` (in the source, `packaging/monitoring/`). Its rules cover
 servers, connections, limits, reloads, saved state and the cluster. The same folder has

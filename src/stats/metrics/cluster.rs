@@ -28,7 +28,7 @@ const RAFT: &[Metric<RaftGroup>] = &[
     ),
     gauge(
         "tcpffee_raft_has_lease",
-        "Whether this node has a lease: it may answer from its own copy of the data.",
+        "Whether this node has a lease, and so may use its own copy of the data.",
         |group, out| out.value(group.has_lease),
     ),
     gauge(
@@ -68,7 +68,7 @@ const RAFT: &[Metric<RaftGroup>] = &[
     ),
     gauge(
         "tcpffee_raft_command_version",
-        "Newest format of log commands that all nodes support.",
+        "Newest version of the Raft log's format that all nodes support.",
         |group, out| out.value(u64::from(group.version)),
     ),
     gauge(
@@ -118,8 +118,8 @@ const RAFT: &[Metric<RaftGroup>] = &[
     ),
     gauge(
         "tcpffee_raft_proposals_waiting",
-        "Queued proposals. 'to_send' counts this node's unsent proposals. On the leader, \
-         'at_leader' counts unanswered proposals from all nodes.",
+        "Proposals that wait to be sent (queue 'to_send'), or that the leader has yet to answer \
+         (queue 'at_leader').",
         |group, out| {
             out.add(&[("queue", "to_send")], group.proposals_waiting);
             out.add(&[("queue", "at_leader")], group.proposals_at_leader);
@@ -154,7 +154,7 @@ const RAFT: &[Metric<RaftGroup>] = &[
     ),
     gauge(
         "tcpffee_raft_member_snapshot_bytes",
-        "Leader only, during a snapshot transfer: bytes that a node has received.",
+        "Leader only: bytes that a node has received of the snapshot being sent to it.",
         |group, out| {
             for member in &group.members {
                 out.add(&[("member", &member.node)], member.snapshot_bytes);
@@ -166,7 +166,7 @@ const RAFT: &[Metric<RaftGroup>] = &[
 const NODE: &[Metric<ClusterNode>] = &[
     gauge(
         "tcpffee_cluster_has_lease",
-        "Whether this node has a lease: it may answer from its own stick table.",
+        "Whether this node has a lease, and so may use its own copy of the stick table.",
         |node, out| out.value(node.has_lease),
     ),
     gauge(
@@ -176,7 +176,7 @@ const NODE: &[Metric<ClusterNode>] = &[
     ),
     gauge(
         "tcpffee_cluster_quorum_lost",
-        "1 while this node follows the no_quorum setting, normally because no leader answers.",
+        "1 while no_quorum is in effect on this node, normally because no leader answers.",
         |node, out| out.value(node.quorum_lost),
     ),
     gauge(
@@ -206,7 +206,7 @@ const NODE: &[Metric<ClusterNode>] = &[
     ),
     gauge(
         "tcpffee_cluster_snapshot_held_bytes",
-        "Memory used by old versions of sticks during a snapshot.",
+        "Extra memory used while a snapshot of the stick table is being written.",
         |node, out| out.value(node.snapshot_held_bytes),
     ),
     gauge(
@@ -221,8 +221,8 @@ const NODE: &[Metric<ClusterNode>] = &[
     ),
     gauge(
         "tcpffee_cluster_fences",
-        "Changes, such as disabling a group, that may not have reached every node yet. Meanwhile, \
-         affected clients wait.",
+        "Changes that are still spreading to all nodes, such as disabling a group. The affected \
+         clients wait meanwhile.",
         |node, out| out.value(node.agreed.fences),
     ),
     counter(
@@ -242,8 +242,8 @@ const NODE: &[Metric<ClusterNode>] = &[
     ),
     counter(
         "tcpffee_cluster_alone_yielded_total",
-        "Sticks that this node made while serving alone, and that conflicted with the cluster's or \
-         could not be stored.",
+        "Sticks from serving alone that caused a conflict when this node rejoined, or that the \
+         cluster could not store.",
         |node, out| out.value(node.counts.yielded),
     ),
     counter(
@@ -288,8 +288,8 @@ const NODE: &[Metric<ClusterNode>] = &[
     ),
     gauge(
         "tcpffee_cluster_member_present",
-        "Whether a node was reachable recently. At 0, its configuration no longer affects any \
-         group's status.",
+        "Whether a node was reachable recently. An absent node's configuration does not affect \
+         any group's status.",
         |node, out| {
             for member in &node.agreed.members {
                 out.add(&[("member", &member.node)], member.present);

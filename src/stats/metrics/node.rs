@@ -136,7 +136,8 @@ pub const METRICS: &[Metric<Snapshot>] = &[
     ),
     counter(
         "tcpffee_client_rates_forgotten_total",
-        "How often a client's rate counter (max_new_connections_per_second_per_client) was dropped early, to make room for other clients.",
+        "How often tcpffee forgot a client's connection rate early, because it was tracking too \
+         many clients.",
         |node, out| out.value(node.overview.totals.client_rates_forgotten),
     ),
     gauge(
@@ -260,8 +261,8 @@ pub(super) const KEYS_MISSING: &[Metric<u64>] = &[counter(
 
 pub(super) const LOST_SESSIONS: &[Metric<Recovered>] = &[counter(
     "tcpffee_lost_sessions_total",
-    "Sessions left behind by a dead node or crashed process, by action taken. A TCP connection \
-     counts twice if both its ends are reset.",
+    "Sessions left behind by a dead node or crashed process, by action. A TCP connection counts \
+     twice if tcpffee resets both its ends.",
     |counts, out| {
         for (action, count) in [
             ("reset_at_client", &counts.reset_at_client),
