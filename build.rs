@@ -21,8 +21,11 @@ fn main() {
     }
 }
 
+/// Runs git, and returns its output if it succeeds. Without `--git-dir`, git would refuse a clone that
+/// another user owns, as in a container.
 fn git(arguments: &[&str]) -> Option<String> {
-    let output = Command::new("git").args(arguments).output().ok()?;
+    let mut git = Command::new("git");
+    let output = git.arg("--git-dir=.git").args(arguments).output().ok()?;
     let text = String::from_utf8(output.stdout).ok()?;
     output.status.success().then(|| text.trim().to_owned())
 }
