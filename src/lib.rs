@@ -40,6 +40,9 @@ pub mod util; // clock, counters, files
 #[cfg(test)]
 mod simulation; // tests that run whole clusters in one thread
 
+#[cfg(test)]
+tcpffee_test_support::prepare_at_startup!();
+
 // Items that released versions of this library exported. They are kept for compatibility, although
 // the program no longer uses them. Unit tests are built without this module, so new code that uses
 // one of these items fails to compile in tests.

@@ -27,3 +27,5 @@ mod udp;
 mod upgrade;
 
 use tcpffee_test_support as support;
+
+support::prepare_at_startup!();

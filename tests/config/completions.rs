@@ -41,6 +41,7 @@ fn bash_offers(words: &[&str]) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "needs bash"]
 fn bash_offers_commands_options_and_files() {
     assert_eq!(bash_offers(&["tcpffee", "dr"]), ["drain"]);
     assert_eq!(bash_offers(&["tcpffee", "status", "--w"]), ["--watch"]);
@@ -56,6 +57,7 @@ fn bash_offers_commands_options_and_files() {
 }
 
 #[test]
+#[ignore = "needs bash"]
 fn bash_offers_no_files_for_a_group() {
     assert_eq!(
         bash_offers(&["tcpffee", "sticks", "--group", "tcpffee.to"]),

@@ -135,8 +135,8 @@ fn a_client_reaches_the_mapped_port_also_after_a_reload() {
         let portmap = toml::Table::from_iter([("5280-5282".to_owned(), target.into())]);
         Settings::new(&block).group_set(0, "portmap", portmap)
     };
-    let mut proxy = Proxy::start(&settings(6000));
-    for first in [6000, 7000] {
+    let mut proxy = Proxy::start(&settings(5283));
+    for first in [5283, 5290] {
         proxy.reload_ok(&settings(first));
         let server = TcpListener::bind((block.backend(0), first + 1)).unwrap();
         server.set_nonblocking(true).unwrap();

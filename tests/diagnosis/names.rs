@@ -71,7 +71,7 @@ fn an_order_for_a_host_reaches_all_its_groups() {
 fn the_query_of_a_check_is_shown_nowhere() {
     let file = |query: &str| {
         format!(
-            "expiration = 9\nports = 5280\nservers = '$a'\nhealthchecks = [{{ http_target = '/up?{query}', port = 9, interval = 0.1, fall = 1 }}]"
+            "expiration = 9\nports = 5280\nservers = '$a'\nhealthchecks = [{{ http_target = '/up?{query}', port = 5297, interval = 0.1, fall = 1 }}]"
         )
     };
     let mut scene = Scene::start(&file("token=sesame"));
@@ -134,7 +134,7 @@ fn check_warns_about_a_secret_that_everybody_can_read() {
 fn of_many_groups_status_lists_those_in_trouble() {
     let group = |number| {
         let check = if number % 10 == 0 {
-            ", healthchecks = [{ port = 9, fall = 1, interval = 1 }]"
+            ", healthchecks = [{ port = 5297, fall = 1, interval = 1 }]"
         } else {
             ""
         };

@@ -11,7 +11,7 @@ fn a_dead_server_is_failing_everywhere_and_is_not_counted_as_up() {
     let mut scene = Scene::start(
         "expiration = 300\nconnect_timeout = 0.5\n[services.shop]\nports = 5280\n\
          groups.a.portmap = '$a'\ngroups.b.portmap = '$b'\n\
-         groups.c = { portmap = '$c', healthchecks = [{ port = 9, fall = 1 }] }",
+         groups.c = { portmap = '$c', healthchecks = [{ port = 5297, fall = 1 }] }",
     );
     scene.wait_status("c", "Draining");
     let unchecked = scene.ask(0, 5280);

@@ -144,9 +144,6 @@ impl Machine {
 }
 
 fn environment(command: &mut Command) -> &mut Command {
-    for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("TCPFFEE_")) {
-        command.env_remove(name);
-    }
     let path = std::env::var("PATH").unwrap_or_default();
     command.env("PATH", format!("/run/bin:{path}"));
     command.current_dir("/run"); // examples write files

@@ -12,6 +12,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use tcpffee_test_support as support;
 
+support::prepare_at_startup!();
+
 /// Waits until no other test loads the machine.
 fn wait_for_turn() -> MutexGuard<'static, ()> {
     static TURN: Mutex<()> = Mutex::new(());

@@ -1,17 +1,16 @@
 //! `tcpffee enable --wait`.
 
-use std::io::Write;
-use std::os::unix::net::UnixStream;
+use std::io::{BufRead, BufReader, Write};
+use std::os::unix::net::{UnixListener, UnixStream};
 use std::process::{Child, Command, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process};
-use serde_json::{Value, json};
 
 use super::{expect, words};
 use crate::layouts::{PORT, Site, greet, in_both_layouts};
 use crate::support::cluster::network;
 use crate::support::health::http;
-use crate::support::proxy::{self, CommandOutput};
+use crate::support::proxy::{self, CommandOutput, ProxyFiles};
 use crate::support::real::wait_check;
 use crate::support::wait::eventually_some;
 use crate::support::{
@@ -160,7 +159,7 @@ fn a_run_that_began_before_the_command_does_not_count() {
 #[test]
 fn each_target_of_each_check_must_pass_unless_the_check_takes_no_server_out() {
     let scene = Drained::with(|_, settings| {
-        let only_informs = format!("port = 9\nfall_action = 'Up'\n{SLOW_TO_FALL}");
+        let only_informs = format!("port = 5297\nfall_action = 'Up'\n{SLOW_TO_FALL}");
         let settings = settings.ports(&[5280, 5281]).check(0, &http(SLOW_TO_FALL));
         settings.check(0, SLOW_TO_FALL).check(0, &only_informs)
     });
@@ -198,15 +197,23 @@ fn after_the_first_pass_it_enables_the_group_and_waits_for_rise() {
 
 #[test]
 fn it_ends_only_when_the_group_is_up() {
-    let scene = Drained::with(|block, settings| {
-        let check = http("interval = 0.3\ntimeout = 0.3\nfall = 1\nrise = 6");
+    let settings = |block: &AddressBlock, counts: &str| {
+        let check = http(&format!("interval = 0.2\ntimeout = 0.2\n{counts}"));
+        let settings = Settings::new(block).group(0, block.backend(0));
         settings.check(0, &check).group(1, block.backend(1))
-    });
+    };
+    let mut scene = Drained::with(|block, _| settings(block, "fall = 1\nrise = 1000"));
     scene.stop_server();
     scene.server.set_well(true);
-    scene.run("enable 0 --wait", 0, &["is Up after"]);
-    let changes = crate::support::health::changes(&scene.proxy, 0);
-    assert!(scene.server.count() > 6, "{changes:?}");
+    let mut waiting = Waiting::start(&scene.proxy, "enable 0 --wait", "enabling");
+    scene.server.wait_asked(5);
+    assert_eq!(scene.statuses(), ["Draining", "Up"]);
+    assert_eq!(waiting.child.try_wait().unwrap(), None);
+
+    let rises_at_once = settings(&scene.block, "fall = 1000\nrise = 1");
+    scene.proxy.reload_ok(&rises_at_once);
+    waiting.ends(0, &["is Up after"]);
+    assert_eq!(scene.statuses(), ["Up", "Up"]);
 }
 
 #[test]
@@ -234,17 +241,17 @@ fn it_refuses_a_group_without_a_check_that_counts_or_can_run() {
 #[test]
 fn with_host_no_group_is_enabled_until_all_have_passed() {
     let scene = Drained::with(|block, settings| {
-        let second = format!("port = 8081\n{SLOW_TO_FALL}");
+        let second = format!("port = 5295\n{SLOW_TO_FALL}");
         let settings = settings.check(0, &http(SLOW_TO_FALL));
         settings.group(1, block.backend(0)).check(1, &second)
     });
     let host = scene.block.backend(0);
     scene.run(&format!("drain --host {host} --keep"), 0, &[]);
     let line = format!("enable --host {host} --wait");
-    let waiting = Waiting::start(&scene.proxy, &line, ":8081 has failed");
+    let waiting = Waiting::start(&scene.proxy, &line, ":5295 has failed");
     scene.server.wait_asked(5);
     assert_eq!(scene.statuses(), ["Draining", "Draining"]);
-    let _second = HealthServer::start_at(host, 8081);
+    let _second = HealthServer::start_at(host, 5295);
     waiting.ends(0, &["is Up after"]);
     assert_eq!(scene.statuses(), ["Up", "Up"]);
 }
@@ -269,34 +276,54 @@ fn it_goes_on_across_an_upgrade_and_ends_if_the_group_is_removed() {
 
 #[test]
 fn a_reload_that_renumbers_the_groups_does_not_redirect_the_order() {
-    let mut scene = Drained::with(|block, settings| {
-        let settings = settings.check(0, &http(SLOW_TO_FALL));
-        settings.group(1, block.backend(1))
-    });
-    scene.run("disable 1 --keep", 0, &[]);
-    let before = request(
-        &scene.proxy,
-        &json!({ "comeback": { "group": "0", "begun": null } }),
-    );
-    let swapped = Settings::new(&scene.block)
-        .group(0, scene.block.backend(1))
-        .group(1, scene.block.backend(0))
-        .check(1, &http(SLOW_TO_FALL));
-    scene.proxy.reload_ok(&swapped);
-    assert_eq!(scene.statuses(), ["Disabled", "Draining"]);
-    let stick_id = &before["data"]["begun"]["stick_id"];
-    request(
-        &scene.proxy,
-        &json!({ "enable": { "group": "0", "stick_id": stick_id } }),
-    );
-    assert_eq!(scene.statuses(), ["Disabled", "Up"]);
+    // The reload comes while the command waits, or between its last question and its order.
+    for request_after_reload in [r#""begun":{"#, r#"{"enable":"#] {
+        let mut scene = Drained::with(|block, settings| {
+            let settings = settings.check(0, &http(SLOW_TO_FALL));
+            settings.group(1, block.backend(1))
+        });
+        scene.run("disable 1 --keep", 0, &[]);
+        let swapped = Settings::new(&scene.block)
+            .group(0, scene.block.backend(1))
+            .group(1, scene.block.backend(0))
+            .check(1, &http(SLOW_TO_FALL));
+        let mut reload = Some(swapped);
+        let answer =
+            run_through_relay(&scene.proxy.state().clone(), "enable 0 --wait", |request| {
+                if let Some(swapped) = reload.take_if(|_| request.contains(request_after_reload)) {
+                    scene.proxy.reload_ok(&swapped);
+                    assert_eq!(scene.statuses(), ["Disabled", "Draining"]);
+                }
+            });
+        expect(&answer, 0, &["group 1 is Up after"]);
+        assert_eq!(scene.statuses(), ["Disabled", "Up"]);
+    }
 }
 
-/// Sends one command to the control socket, as `enable --wait` does, and returns the response.
-fn request(proxy: &Proxy, command: &Value) -> Value {
-    let stream = UnixStream::connect(proxy.state().pid_path().with_extension("sock")).unwrap();
-    writeln!(&stream, "{}", json!({ "command": command })).unwrap();
-    serde_json::from_reader(stream).unwrap()
+/// Runs a command, and calls `before_request` before each of its requests reaches the proxy of `state`.
+fn run_through_relay(
+    state: &ProxyFiles,
+    line: &'static str,
+    mut before_request: impl FnMut(&str),
+) -> CommandOutput {
+    let socket_of = |state: &ProxyFiles| state.pid_path().with_extension("sock");
+    let relay = ProxyFiles::new();
+    std::fs::hard_link(state.pid_path(), relay.pid_path()).unwrap();
+    let listener = UnixListener::bind(socket_of(&relay)).unwrap();
+    listener.set_nonblocking(true).unwrap();
+    let command = std::thread::spawn(move || proxy::subcommand(&relay, &words(line)));
+    eventually("the command ends", || {
+        if let Ok((client, _)) = listener.accept() {
+            let mut request = String::new();
+            BufReader::new(&client).read_line(&mut request).unwrap();
+            before_request(&request);
+            let mut process = UnixStream::connect(socket_of(state)).unwrap();
+            process.write_all(request.as_bytes()).unwrap();
+            std::io::copy(&mut process, &mut &client).unwrap();
+        }
+        command.is_finished()
+    });
+    command.join().unwrap()
 }
 
 #[test]
@@ -326,7 +353,7 @@ fn a_held_group_comes_back_through_any_proxy(mut site: Site) {
     let server = site.cluster.network.servers.run(start);
     site.start(
         "ports = 5290\ngroups.1.portmap = '$1'\n[groups.0]\nportmap = '$0'\n\
-         healthchecks = [{ port = 8080, http_target = '/', interval = 1, timeout = 1, fall = 2, \
+         healthchecks = [{ port = 5294, http_target = '/', interval = 1, timeout = 1, fall = 2, \
          rise = 'manual', fall_action = 'Disabled' }]",
     );
     let nodes = site.peers.len().max(1);

@@ -128,7 +128,7 @@ fn reservations_backups_ports_and_services_are_respected(mut site: Site) {
     site.start(&format!(
         "ports = [5290, 5291]\ngroups.0.portmap = '$0'\ngroups.1.portmap = '$1'\n\
          groups.2 = {{ portmap = '$2', backup = true }}\ngroups.3 = {{ portmap = '$3', clients = {reserved:?} }}\n\
-         groups.4.portmap = {{ 5290 = '$3:1' }}\n\
+         groups.4.portmap = {{ 5290 = '$3:5297' }}\n\
          services.one = {{ ports = 5292, key = 'everybody', servers = ['$0', '$1'] }}"
     ));
     site.import(0..3, 3, 200);

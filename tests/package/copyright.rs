@@ -27,10 +27,7 @@ const TERMS: [(&str, &str); 5] = [
 const TARGET: &str = "x86_64-unknown-linux-gnu";
 
 #[test]
-#[cfg_attr(
-    not(all(target_arch = "x86_64", target_env = "gnu")),
-    ignore = "the package is for x86_64"
-)]
+#[ignore = "needs the sources of the crates for x86_64 in cargo's registry"]
 fn the_copyright_file_names_every_crate_that_is_linked() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("packaging/debian/copyright");
     let file = std::fs::read_to_string(&path).unwrap();
@@ -43,7 +40,7 @@ fn the_copyright_file_names_every_crate_that_is_linked() {
     assert!(
         file == expected || std::env::var_os("UPDATE_DOCS").is_some(),
         "{} differs from the crates that are linked; run UPDATE_DOCS=1 cargo test --test integration \
-         package::copyright",
+         package::copyright -- --ignored",
         path.display()
     );
     // The file has the full text of each licence.

@@ -222,7 +222,8 @@ fn a_client_that_connects_too_fast_is_reset_until_the_rate_allows_it() {
 
 #[test]
 fn many_fast_connections_are_accepted_at_the_rate() {
-    const RATE: f64 = 50.0;
+    // The rate is so low that the client exceeds it even on a very busy machine.
+    const RATE: f64 = 5.0;
     let fleet = Fleet::new(1);
     let settings = fleet.settings.clone();
     let settings = settings.set("max_new_connections_per_second_per_client", RATE);
@@ -239,8 +240,10 @@ fn many_fast_connections_are_accepted_at_the_rate() {
     eventually("all others are counted", || {
         refused(&proxy, "client_rate") == u64::from(many()) - served as u64
     });
-    let lines = told(&proxy, "reached max_new_connections_per_second_per_client");
-    assert!((1..20).contains(&lines), "{lines} lines");
+    let lines = || told(&proxy, "reached max_new_connections_per_second_per_client");
+    eventually("the refusals are logged", || lines() > 0);
+    let one_in_ten_seconds = 1 + begun.elapsed().as_secs() as usize / 10;
+    assert!(lines() <= one_in_ten_seconds, "{} lines", lines());
 }
 
 #[test]

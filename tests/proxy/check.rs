@@ -21,8 +21,6 @@ fn check_with(text: &str, variables: &[(&str, &str)]) -> Checked {
         Command::new(binary())
             .args(["check", "--config"])
             .arg(state.config_path())
-            .env_remove("RUST_LOG")
-            .env_remove("TCPFFEE_KEY_TYPE")
             .envs(variables.iter().copied())
             .output()
             .unwrap(),

@@ -21,17 +21,17 @@ fn clustered(settings: Settings, mac: &str) -> Settings {
     settings.set("peers", peers.parse::<toml::Value>().unwrap())
 }
 
-/// The warnings about this host. `prefix` runs the command. It must succeed.
+/// The warnings about this host. `prefix` stands before the command in a shell. The command must succeed.
 fn warnings(prefix: &str, files: &ProxyFiles, settings: &Settings) -> String {
     let text = named_service::file(&settings.text(), &[]);
     fs::write(files.config_path(), text).unwrap();
-    let output = Command::new("env")
+    let output = Command::new("sh")
         // Other users may not reach the program by its whole path.
         .current_dir(binary().parent().unwrap())
         .env("TCPFFEE_MAC_ADDRESS", MAC)
         .env("TCPFFEE_STICK_TABLE_SAVE_PATH", files.stick_table_path())
-        .args(prefix.split_whitespace())
-        .args(["./tcpffee", "check", "--state"])
+        .arg("-c")
+        .arg(format!(r#"{prefix} ./tcpffee check --state "$0" "$1""#))
         .args([files.path(""), files.config_path()])
         .output()
         .unwrap();
@@ -97,7 +97,7 @@ fn what_makes_a_start_fail_is_a_warning() {
         let (code, log) = start.env("TCPFFEE_MAC_ADDRESS", MAC).expect_failure();
         assert!(code == 3 && log.contains(part), "{part}: {log}");
     }
-    let found = warnings("prlimit --nofile=40", &ProxyFiles::new(), &alone());
+    let found = warnings("ulimit -n 40 &&", &ProxyFiles::new(), &alone());
     assert_one(&found, "none is left for connections");
 }
 

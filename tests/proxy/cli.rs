@@ -167,12 +167,7 @@ impl OrdinaryUser {
         if rustix::process::geteuid().is_root() {
             command.uid(Self::ID).gid(Self::ID);
         }
-        for (name, _) in std::env::vars_os() {
-            if name.to_string_lossy().starts_with("TCPFFEE_") {
-                command.env_remove(name);
-            }
-        }
-        command.env_remove("NOTIFY_SOCKET").stdin(Stdio::null());
+        command.stdin(Stdio::null());
         command.args(arguments).current_dir(self.folder.path());
         command
     }
@@ -357,7 +352,6 @@ fn the_demo_shows_stickiness_and_leaves_nothing_behind() {
         let mut demo = Command::new(binary())
             .arg("demo")
             .env("TMPDIR", temporary.path())
-            .env_remove("RUST_LOG")
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())

@@ -10,7 +10,7 @@ use crate::support::settings::PORTS;
 use crate::support::{Backend, Fleet, PATIENCE, Proxy, Settings, client};
 
 /// It runs once within a test, and one failure takes no group out.
-const CHECK: &str = "port = 8080\ninterval = 600\ntimeout = 60\nsteps = [{ expect = 'primary' }]";
+const CHECK: &str = "port = 5294\ninterval = 600\ntimeout = 60\nsteps = [{ expect = 'primary' }]";
 
 /// A check port that answers when the test wants.
 struct Role {
@@ -21,7 +21,7 @@ struct Role {
 impl Role {
     fn of(fleet: &Fleet, server: u8) -> Role {
         let (sender, checks) = unbounded();
-        let _server = Backend::start("role", fleet.block.backend(server), &[8080], move |conn| {
+        let _server = Backend::start("role", fleet.block.backend(server), &[5294], move |conn| {
             let _ = sender.send(conn.stream.try_clone().unwrap());
             let _ = client::read_to_end(&conn.stream);
         });

@@ -4,12 +4,16 @@
 
 use std::collections::BTreeSet;
 use std::io::Write;
-use std::net::{Shutdown, SocketAddr};
+use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, UdpSocket};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::Command;
 
 use crate::support;
 use support::client::{self, StreamEnd};
-use support::{AddressBlock, Backend, Fleet, Proxy, Session, bulk, http, named_service, netns};
+use support::proxy::ProxyFiles;
+use support::{
+    AddressBlock, Backend, Fleet, Proxy, Session, Transfer, bulk, http, named_service, netns, ports,
+};
 
 #[test]
 fn two_blocks_do_not_share_addresses() {
@@ -27,11 +31,62 @@ fn a_block_stays_locked_until_its_test_ends() {
 fn a_block_is_not_claimed_while_a_proxy_of_an_earlier_test_listens_in_it() {
     let earlier_test = std::thread::spawn(|| {
         let block = AddressBlock::claim();
-        let listener = std::net::TcpListener::bind(block.statistics(0)).unwrap();
+        let listener = TcpListener::bind(block.statistics(0)).unwrap();
         (block.proxy().octets()[1], listener)
     });
     let (number, _listener) = earlier_test.join().unwrap();
     assert!(AddressBlock::try_claim(number.into()).is_none());
+}
+
+#[test]
+#[ignore = "needs root"]
+fn ports_of_other_programs_are_avoided() {
+    netns::in_new_namespace(|| {
+        let _tcp = TcpListener::bind((Ipv4Addr::UNSPECIFIED, 29_005)).unwrap();
+        let _udp = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 29_015)).unwrap();
+        assert_eq!(ports::unused(5), 29_000..=29_004);
+        assert_eq!(ports::unused(10), 29_016..=29_025);
+
+        let _memcached = TcpListener::bind((Ipv4Addr::LOCALHOST, 11_211)).unwrap();
+        let refused = (1..=250).filter(|it| AddressBlock::try_claim(*it).is_none());
+        assert_eq!(Vec::from_iter(refused), [18]);
+    });
+}
+
+#[test]
+fn started_programs_have_the_usual_settings() {
+    let script = r#"umask; echo "[$RUST_LOG$TCPFFEE_KEY_TYPE]"; kill -INT $$; echo survived"#;
+    let output = Command::new("sh").args(["-c", script]).output().unwrap();
+    assert_eq!(String::from_utf8_lossy(&output.stdout), "0022\n[]\n");
+    let _many_descriptors = [(); 200].map(|()| std::fs::File::open("/dev/null").unwrap());
+    let fleet = Fleet::new(1);
+    assert_eq!(
+        Proxy::start(&fleet.settings).subcommand(&["reload"]).code,
+        0
+    );
+}
+
+#[test]
+fn the_settings_of_the_parent_do_not_reach_the_tests() {
+    let files = ProxyFiles::new();
+    let long_path = files.path(&"x".repeat(75));
+    std::fs::create_dir(&long_path).unwrap();
+    let output = Command::new("sh")
+        .args([
+            "-c",
+            r#"trap '' INT; ulimit -Sn 100; umask 077; exec "$0" "$@""#,
+        ])
+        .arg(std::env::current_exe().unwrap())
+        .args([
+            "--exact",
+            "proxy::harness::started_programs_have_the_usual_settings",
+        ])
+        .envs([("RUST_LOG", "off"), ("TCPFFEE_KEY_TYPE", "NONE")])
+        .env("TMPDIR", long_path)
+        .output()
+        .unwrap();
+    let printed = String::from_utf8_lossy(&output.stdout);
+    assert!(printed.contains("ok. 1 passed"), "{printed}");
 }
 
 #[test]
@@ -95,10 +150,36 @@ fn a_wrong_byte_in_a_stream_is_found() {
     });
     let to = SocketAddr::new(block.backend(0).into(), 5280);
     let stream = client::connect(block.client(0), to).unwrap();
-    let outcome = std::panic::catch_unwind(|| bulk::receive_to_end(&stream, 3));
+    let outcome = catch_unwind(|| bulk::receive_to_end(&stream, 3));
     let panic = outcome.unwrap_err();
     let message = panic.downcast_ref::<String>().unwrap();
     assert!(message.contains("wrong byte at 500"), "{message}");
+}
+
+#[test]
+fn a_transfer_ends_in_order_only_after_the_whole_upload() {
+    let transfer = Transfer {
+        seed: 1,
+        up: 1_000,
+        down: 10,
+        abort: false,
+    };
+    for (uploaded, end) in [(1_000, StreamEnd::Finished), (999, StreamEnd::Reset)] {
+        let block = AddressBlock::claim();
+        let backend = Backend::bulk("cedar", block.backend(0), &[5280]);
+        let to = SocketAddr::new(block.backend(0).into(), 5280);
+        let stream = client::connect(block.client(0), to).unwrap();
+        transfer.request(&stream).unwrap();
+        bulk::receive(&stream, transfer.seed + 1, transfer.down).unwrap();
+        client::expect_silence(&stream);
+        bulk::send(&stream, transfer.seed, uploaded).unwrap();
+        stream.shutdown(Shutdown::Write).unwrap();
+        assert_eq!(client::drain(&stream), (0, end));
+
+        support::eventually("the connection is over", || backend.open() == 0);
+        let dropped = catch_unwind(AssertUnwindSafe(|| drop(backend)));
+        assert_eq!(dropped.is_err(), end == StreamEnd::Reset);
+    }
 }
 
 #[test]

@@ -6,6 +6,7 @@ use std::os::unix::fs::PermissionsExt;
 use rustix::process::Signal;
 
 use crate::support::real::{wait_check, wait_check_error};
+use crate::support::signals::Signals;
 use crate::support::{Fleet, PATIENCE, Proxy, Settings, eventually, http};
 
 struct Probe {
@@ -47,17 +48,17 @@ impl Probe {
 
 #[test]
 fn signal_settings_of_the_parent_affect_neither_checks_nor_reload_and_stop() {
-    for inherited in ["--ignore-signal=CHLD,TERM,USR1", "--block-signal"] {
+    let ignored = Signals::Ignored(&[Signal::CHILD, Signal::TERM, Signal::USR1]);
+    for inherited in [ignored, Signals::AllBlocked] {
         let probe = Probe::new();
         let settings = probe.settings("exit 3", "fall = 1");
-        let builder = Proxy::builder(&settings).wrapped(&["env", inherited]);
-        let mut proxy = builder.start();
+        let mut proxy = Proxy::builder(&settings).signals(inherited).start();
         wait_check(&proxy, |target| target["last_result"] == "failed");
         proxy.signal(Signal::USR1);
         let is_reload = |line: &str| line.contains("configuration read again");
         proxy.log.wait("the reload", is_reload);
         proxy.signal(Signal::TERM);
-        assert!(proxy.wait_exit(PATIENCE).success(), "{inherited}");
+        assert!(proxy.wait_exit(PATIENCE).success(), "{inherited:?}");
     }
 }
 

@@ -82,8 +82,8 @@ fn a_server_with_a_hundred_megabytes_of_headers_falls_and_costs_no_memory() {
 #[test]
 fn a_server_that_redirects_falls_and_is_not_followed() {
     let block = AddressBlock::claim();
-    let elsewhere = HealthServer::start_at(block.address(9, 1), 8088);
-    let place = SocketAddr::new(block.address(9, 1).into(), 8088);
+    let elsewhere = HealthServer::start_at(block.address(9, 1), 5295);
+    let place = SocketAddr::new(block.address(9, 1).into(), 5295);
     let (_proxy, line) = fall_of(PATIENT, move |conn| {
         read_request(&conn.stream);
         let text =

@@ -99,8 +99,8 @@ fn the_most_severe_status_of_configuration_and_checks_applies() {
     let address = block.backend(0);
     let _echo = Backend::echo("g0", address, &[PORT]);
     let (drains, disables) = (
-        HealthServer::start_at(address, 8081),
-        HealthServer::start_at(address, 8082),
+        HealthServer::start_at(address, 5295),
+        HealthServer::start_at(address, 5296),
     );
     let check = |port: u16, action: &str| {
         format!("port = {port}\nhttp_status = 200\nfall_action = \"{action}\"\n{QUICK}")
@@ -108,8 +108,8 @@ fn the_most_severe_status_of_configuration_and_checks_applies() {
     let settings = Settings::new(&block)
         .ports(&[PORT])
         .group(0, address)
-        .check(0, &check(8081, "Draining"))
-        .check(0, &check(8082, "Disabled"));
+        .check(0, &check(5295, "Draining"))
+        .check(0, &check(5296, "Disabled"));
     let mut proxy = Proxy::start(&settings);
     let mut expected: Vec<&str> = Vec::new();
     let mut step = |proxy: &Proxy, change: &'static str| {
@@ -123,20 +123,20 @@ fn the_most_severe_status_of_configuration_and_checks_applies() {
     step(&proxy, "Draining -> Disabled");
     drains.set_well(true);
     proxy.log.wait("the less severe one", |line| {
-        line.contains("group 0 stays Disabled: ") && line.contains(":8081 has passed")
+        line.contains("group 0 stays Disabled: ") && line.contains(":5295 has passed")
     });
     let mark = proxy.log.mark();
     drains.set_well(false);
     proxy
         .log
         .wait_after(mark, "the less severe one again", |line| {
-            line.contains("group 0 stays Disabled: ") && line.contains(":8081 has failed")
+            line.contains("group 0 stays Disabled: ") && line.contains(":5295 has failed")
         });
     disables.set_well(true);
     step(&proxy, "Disabled -> Draining");
     let line = status_log(&proxy, 0).pop().unwrap();
     assert!(
-        line.contains(":8082 has passed") && line.contains("; health check"),
+        line.contains(":5296 has passed") && line.contains("; health check"),
         "{line}"
     );
     // First the configuration is more severe, then the checks are.
@@ -145,7 +145,7 @@ fn the_most_severe_status_of_configuration_and_checks_applies() {
     let mark = proxy.log.mark();
     drains.set_well(true);
     proxy.log.wait_after(mark, "the check behind", |line| {
-        line.contains("group 0 stays Disabled: ") && line.contains(":8081 has passed")
+        line.contains("group 0 stays Disabled: ") && line.contains(":5295 has passed")
     });
     proxy.reload_ok(&settings);
     step(&proxy, "Disabled -> Up");
@@ -153,7 +153,9 @@ fn the_most_severe_status_of_configuration_and_checks_applies() {
 
 #[test]
 fn a_new_status_applies_to_the_next_connection_on_every_worker() {
-    let (fleet, ward, settings) = scene(&format!("{QUICK}\nfall_action = \"Disabled\""));
+    // The test's own clients can delay the server's answers for longer than the timeout of `QUICK`.
+    let check = "interval = 2\ntimeout = 2\nfall = 2\nrise = 1\nfall_action = 'Disabled'";
+    let (fleet, ward, settings) = scene(check);
     let proxy = Proxy::start(&settings.set("workers", 4));
     let met = |from: u32| -> BTreeSet<String> {
         let ask = |client: u32| fleet.served_by(from + client, PORT);
@@ -227,8 +229,8 @@ fn the_status_changes_after_exactly_rise_or_fall_results() {
 fn every_distinct_target_is_checked_and_one_failure_is_enough() {
     let block = AddressBlock::claim();
     let address = block.backend(0);
-    let targets = [7001, 7002].map(|port| Backend::silent("target", address, &[port]));
-    let portmap = [(5280, 7001), (5281, 7002), (5282, 7001)]
+    let targets = [5291, 5292].map(|port| Backend::silent("target", address, &[port]));
+    let portmap = [(5280, 5291), (5281, 5292), (5282, 5291)]
         .map(|(port, target)| (port, format!("{address}:{target}")));
     let settings = Settings::new(&block)
         .group_ports(0, &portmap)
@@ -247,19 +249,19 @@ fn every_distinct_target_is_checked_and_one_failure_is_enough() {
     let line = wait_change(&proxy, 0, 0, "Up -> Draining");
     assert!(
         line.contains(&format!(
-            "health check TCP at {address}:7002 has failed once"
+            "health check TCP at {address}:5292 has failed once"
         )),
         "{line}"
     );
     drop(one);
     proxy.log.wait("the other", |line| {
-        line.contains("stays Draining") && line.contains(":7001")
+        line.contains("stays Draining") && line.contains(":5291")
     });
-    let _one = Backend::silent("target", address, &[7001]);
+    let _one = Backend::silent("target", address, &[5291]);
     proxy.log.wait("the one is back", |line| {
-        line.contains("stays Draining") && line.contains(":7001 has passed")
+        line.contains("stays Draining") && line.contains(":5291 has passed")
     });
-    let _other = Backend::silent("target", address, &[7002]);
+    let _other = Backend::silent("target", address, &[5292]);
     wait_change(&proxy, 0, 0, "Draining -> Up");
 }
 

@@ -10,7 +10,7 @@ use crate::support::health::{changes, status_log, wait_change};
 use crate::support::udp::UdpServer;
 use crate::support::{AddressBlock, Proxy, Settings, eventually, http};
 
-const PORT: u16 = 5060;
+const PORT: u16 = 5285;
 
 fn only_udp(block: &AddressBlock) -> Settings {
     let settings = Settings::new(block).unset("ports");

@@ -35,24 +35,26 @@ fn every_worker_listens_on_each_port_and_address() {
 
 #[test]
 fn a_range_of_ports_is_listened_on() {
-    let ports: Vec<u16> = (6000..=6029).chain([5280]).collect();
+    let range = support::ports::unused(30);
+    let ports: Vec<u16> = range.clone().chain([5280]).collect();
     let fleet = Fleet::on_ports(2, &ports);
-    let written: Vec<toml::Value> = vec![5280.into(), "6000-6029".into()];
+    let written: Vec<toml::Value> = vec![5280.into(), support::ports::written(&range).into()];
     let _proxy = Proxy::start(&fleet.settings.clone().set("ports", written));
     let names: Vec<String> = ports.iter().map(|port| fleet.served_by(0, *port)).collect();
     assert!(names.iter().all(|name| name == "g0"), "{names:?}");
 }
 
 #[test]
+#[ignore = "needs IPv6"]
 fn ipv6_is_served_to_ipv4_and_ipv6_targets() {
     let block = AddressBlock::claim();
     let port = block.port(0);
-    let _four = Backend::echo("four", block.backend(0), &[7000]);
+    let _four = Backend::echo("four", block.backend(0), &[5290]);
     let _six = Backend::echo("six", LOCALHOST_V6, &[block.port(1)]);
     let settings = Settings::new(&block)
         .bind(&[LOCALHOST_V6])
         .ports(&[port])
-        .group_ports(0, &[(port, format!("{}:7000", block.backend(0)))])
+        .group_ports(0, &[(port, format!("{}:5290", block.backend(0)))])
         .group_ports(1, &[(port, format!("[::1]:{}", block.port(1)))])
         .group_set(0, "drain", true);
     let mut proxy = Proxy::start(&settings);
@@ -67,14 +69,15 @@ fn ipv6_is_served_to_ipv4_and_ipv6_targets() {
 }
 
 #[test]
+#[ignore = "needs IPv6"]
 fn both_wildcards_can_be_bound_side_by_side() {
     let block = AddressBlock::claim();
     let port = block.port(0);
-    let _backend = Backend::echo("g0", block.backend(0), &[7000]);
+    let _backend = Backend::echo("g0", block.backend(0), &[5290]);
     let settings = Settings::new(&block)
         .bind(&[Ipv4Addr::UNSPECIFIED.into(), Ipv6Addr::UNSPECIFIED.into()])
         .ports(&[port])
-        .group_ports(0, &[(port, format!("{}:7000", block.backend(0)))]);
+        .group_ports(0, &[(port, format!("{}:5290", block.backend(0)))]);
     let _proxy = Proxy::start(&settings);
     for ip in [LOCALHOST, LOCALHOST_V6] {
         assert_eq!(client::ask(ip, SocketAddr::new(ip, port)).unwrap(), "g0");

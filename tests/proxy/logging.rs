@@ -29,7 +29,6 @@ fn apart(test: &str, body: fn()) -> Child {
         .args(["--include-ignored", "--exact", "--nocapture"])
         .arg(format!("proxy::logging::{test}"))
         .env(IS_APART, "1")
-        .env_remove("RUST_LOG")
         .env_remove("RUST_BACKTRACE")
         .stdin(Stdio::null())
         .stdout(Stdio::null())

@@ -3,16 +3,17 @@
 #![allow(clippy::unwrap_used, reason = "in a test it is an assertion")]
 
 use std::net::TcpListener;
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use crate::support;
 use support::client;
-use support::{Fleet, Proxy, Settings, eventually, process};
+use support::{Fleet, Proxy, Settings, eventually, netns, ports, process};
 
 const PORT: u16 = 5280;
 
-fn with_ports(settings: &Settings, range: &str) -> Settings {
-    let ports: Vec<toml::Value> = vec![i64::from(PORT).into(), range.into()];
+fn with_ports(settings: &Settings, range: &RangeInclusive<u16>) -> Settings {
+    let ports: Vec<toml::Value> = vec![i64::from(PORT).into(), ports::written(range).into()];
     settings.clone().set("ports", ports)
 }
 
@@ -26,48 +27,61 @@ fn crowded(fleet: &Fleet, settings: &Settings) -> Proxy {
 
 #[test]
 fn a_thousand_ports_closed_by_mistake_open_again_at_once() {
-    let fleet = Fleet::on_ports(1, &[PORT, 27_500]);
-    let full = with_ports(&fleet.settings, "27000-27999").set("workers", 2);
+    let range = ports::unused(1_000);
+    let middle = range.start() + 500;
+    let fleet = Fleet::on_ports(1, &[PORT, middle]);
+    let full = with_ports(&fleet.settings, &range).set("workers", 2);
     let slip = fleet.settings.clone().ports(&[PORT]).set("workers", 2);
     let mut proxy = crowded(&fleet, &full);
     for _ in 0..3 {
         proxy.reload_ok(&slip);
         proxy.reload_ok(&full);
-        assert_eq!(fleet.served_by(0, 27_500), "g0");
+        assert_eq!(fleet.served_by(0, middle), "g0");
     }
     assert!(!proxy.log.text().contains("accepting pauses"));
 }
 
 #[test]
 fn a_thousand_ports_are_replaced_without_descriptors_for_both() {
-    let fleet = Fleet::on_ports(1, &[PORT, 27_500, 28_500]);
-    let one = with_ports(&fleet.settings, "27000-27999").set("workers", 2);
-    let other = with_ports(&fleet.settings, "28000-28999").set("workers", 2);
+    let old = ports::unused(1_000);
+    let new = ports::unused_after(&old, 1_000);
+    let [old_port, new_port] = [&old, &new].map(|it| it.start() + 500);
+    let fleet = Fleet::on_ports(1, &[PORT, old_port, new_port]);
+    let one = with_ports(&fleet.settings, &old).set("workers", 2);
+    let other = with_ports(&fleet.settings, &new).set("workers", 2);
     let mut proxy = crowded(&fleet, &one);
-    let (_, open) = client::greet(fleet.block.client(0), fleet.listener(27_500)).unwrap();
+    let (_, open) = client::greet(fleet.block.client(0), fleet.listener(old_port)).unwrap();
     // While one of the new ports is taken, nothing changes.
-    let taken = TcpListener::bind(fleet.listener(28_999)).unwrap();
+    let taken = TcpListener::bind(fleet.listener(*new.end())).unwrap();
     let answer = proxy.reload(&other);
     assert_eq!(answer.code, 1, "{}", answer.text);
-    assert!(answer.text.contains(":28999"), "{}", answer.text);
-    assert_eq!(fleet.served_by(0, 27_500), "g0");
+    assert!(
+        answer.text.contains(&format!(":{}", new.end())),
+        "{}",
+        answer.text
+    );
+    assert_eq!(fleet.served_by(0, old_port), "g0");
     drop(taken);
     proxy.reload_ok(&other);
-    assert_eq!(fleet.served_by(0, 28_500), "g0");
+    assert_eq!(fleet.served_by(0, new_port), "g0");
     eventually("the former ports are closed", || {
-        !process::listens(proxy.pid(), fleet.listener(27_500))
+        !process::listens(proxy.pid(), fleet.listener(old_port))
     });
     client::exchange(&open, b"still here").unwrap();
 }
 
 /// Measured in the worker's CPU time, which a busy machine does not change.
 #[test]
-#[ignore = "takes long"]
+#[ignore = "takes long, needs root"]
 fn an_open_connection_does_not_wait_for_thousands_of_ports() {
+    netns::in_new_namespace(ping_while_thousands_of_ports_open_and_close);
+}
+
+fn ping_while_thousands_of_ports_open_and_close() {
     const MOST: Duration = Duration::from_millis(60);
     let fleet = Fleet::new(1);
     let few = fleet.settings.clone().ports(&[PORT]).set("workers", 1);
-    let many = with_ports(&few, "27000-30999");
+    let many = with_ports(&few, &(27_000..=30_999));
     let mut proxy = Proxy::start(&few);
     let worker = process::threads(proxy.pid());
     let (worker, _) = *worker

@@ -348,16 +348,17 @@ fn the_ipv6_address_in_a_header_is_the_clients_key() {
 }
 
 #[test]
+#[ignore = "needs IPv6"]
 fn balancers_of_either_family_name_clients_of_either() {
     let block = AddressBlock::claim();
     let port = block.port(0);
-    let _backend = Backend::echo("g0", block.backend(0), &[7000]);
+    let _backend = Backend::echo("g0", block.backend(0), &[5290]);
     let network = format!("{}/16", block.address(0, 0));
     let settings = Settings::new(&block)
         .bind(&[IpAddr::V6(Ipv6Addr::UNSPECIFIED)])
         .ports(&[port])
         .set("accept_proxy_from", vec!["::1".to_owned(), network])
-        .group_ports(0, &[(port, format!("{}:7000", block.backend(0)))])
+        .group_ports(0, &[(port, format!("{}:5290", block.backend(0)))])
         .group_set(0, "send_proxy", "v2");
     let _proxy = Proxy::start(&settings);
     let [v4, v6] = [
@@ -634,14 +635,15 @@ fn header_and_bytes_of_a_client_that_leaves_at_once_arrive() {
 }
 
 #[test]
+#[ignore = "needs IPv6"]
 fn headers_have_ipv6_addresses_and_mapped_ones_as_ipv4() {
     let block = AddressBlock::claim();
     let port = block.port(0);
-    let _backend = Backend::echo("g0", block.backend(0), &[7000]);
+    let _backend = Backend::echo("g0", block.backend(0), &[5290]);
     let settings = Settings::new(&block)
         .bind(&[IpAddr::V6(Ipv6Addr::UNSPECIFIED)])
         .ports(&[port])
-        .group_ports(0, &[(port, format!("{}:7000", block.backend(0)))])
+        .group_ports(0, &[(port, format!("{}:5290", block.backend(0)))])
         .group_set(0, "send_proxy", "v1");
     let _proxy = Proxy::start(&settings);
     for (from, to) in [

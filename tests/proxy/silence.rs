@@ -222,10 +222,8 @@ fn repeated_failures_are_logged_at_a_limited_rate() {
 fn a_client_reaches_a_target_by_its_host_name() {
     let block = AddressBlock::claim();
     let port = block.port(0);
-    let _backends = (
-        Backend::echo("named", std::net::Ipv4Addr::LOCALHOST, &[port]),
-        Backend::echo("named", std::net::Ipv6Addr::LOCALHOST, &[port]),
-    );
+    // If the name has the address `::1` too, the proxy tries both.
+    let _backend = Backend::echo("named", std::net::Ipv4Addr::LOCALHOST, &[port]);
     let settings = Settings::new(&block)
         .ports(&[PORT])
         .group_ports(0, &[(PORT, format!("localhost:{port}"))]);

@@ -294,18 +294,18 @@ fn a_group_without_a_target_for_a_port_serves_the_other_ports() {
 #[test]
 fn a_portmap_maps_each_port_to_its_own_target() {
     let block = AddressBlock::claim();
-    let _one = Backend::echo("one", block.backend(0), &[7001]);
-    let _other = Backend::echo("other", block.backend(1), &[7002]);
+    let _one = Backend::echo("one", block.backend(0), &[5291]);
+    let _other = Backend::echo("other", block.backend(1), &[5292]);
     let settings = Settings::new(&block).ports(&[5280, 5281]).group_ports(
         0,
         &[
-            (5280, format!("{}:7001", block.backend(0))),
-            (5281, format!("{}:7002", block.backend(1))),
+            (5280, format!("{}:5291", block.backend(0))),
+            (5281, format!("{}:5292", block.backend(1))),
         ],
     );
     let proxy = Proxy::start(&settings);
     let ask = |port| client::ask(block.client(0), block.listener(port)).unwrap();
     assert_eq!((ask(5280), ask(5281)), ("one".into(), "other".into()));
     let session = proxy.log.wait_session("the second", |s| s.port == 5281);
-    assert_eq!(session.target, Some(format!("{}:7002", block.backend(1))));
+    assert_eq!(session.target, Some(format!("{}:5292", block.backend(1))));
 }

@@ -83,7 +83,7 @@ fn everybody_stays_with_a_draining_server_that_works() {
     let pages = [0, 1].map(|it| HealthServer::start(scene.block.backend(it)));
     scene.reload(&file(
         "key = 'everybody'",
-        &format!("{FAST}, port = 8080, http_target = '/'"),
+        &format!("{FAST}, port = 5294, http_target = '/'"),
     ));
     assert_eq!(scene.ask(0, 5280), "a");
     pages[0].set_well(false);
@@ -211,7 +211,7 @@ fn after_a_restart_the_spare_gets_no_client_of_a_primary_before_the_verdict() {
 
 #[test]
 fn a_spare_that_fails_its_check_has_not_replaced_the_primary() {
-    let check = format!("{MANUAL}, port = 8080, http_target = '/'").replace("Disabled", "Draining");
+    let check = format!("{MANUAL}, port = 5294, http_target = '/'").replace("Disabled", "Draining");
     let text = file("", &check);
     let mut scene = Scene::start(&text);
     let pages = [0, 1].map(|it| HealthServer::start(scene.block.backend(it)));

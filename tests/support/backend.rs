@@ -221,15 +221,21 @@ impl Transfer {
     }
 
     fn serve(self, conn: &Conn) {
+        let set_linger = |linger| SockRef::from(&conn.stream).set_linger(linger).unwrap();
+        // Unless this function reaches its end, the client gets a reset.
+        set_linger(Some(Duration::ZERO));
         if self.abort {
             let _ = bulk::send(&*conn.stream, self.seed + 1, self.down / 2);
-            let linger = SockRef::from(&conn.stream).set_linger(Some(Duration::ZERO));
-            return linger.expect("linger can be set on an open socket");
+            return;
         }
         let sender = Arc::clone(&conn.stream);
         let sending = std::thread::spawn(move || {
-            let sent = bulk::send(&*sender, self.seed + 1, self.down);
-            sent.and_then(|()| sender.shutdown(Shutdown::Write))
+            bulk::send(&*sender, self.seed + 1, self.down)?;
+            // The client of a plain download does not end its own stream first.
+            if self.up == 0 {
+                sender.shutdown(Shutdown::Write)?;
+            }
+            io::Result::Ok(())
         });
         let (received, end) = bulk::receive_to_end(&*conn.stream, self.seed);
         let sent = sending.join().expect("sending does not panic");
@@ -238,6 +244,7 @@ impl Transfer {
         if end == StreamEnd::Finished && sent.is_ok() {
             assert_eq!(received, self.up, "bytes of stream {}", self.seed);
         }
+        set_linger(None);
     }
 
     /// Requests it on a new connection.
@@ -251,7 +258,8 @@ impl Transfer {
         stream.write_all(format!("{seed} {up} {down} {}\n", u8::from(abort)).as_bytes())
     }
 
-    /// The client's part: sends and receives at the same time, and checks every byte.
+    /// The client's part: sends and receives at the same time, and checks every byte. Returns only
+    /// after the backend has checked the whole upload, so the test may then end the proxy.
     pub fn run(self, stream: &TcpStream) {
         self.request(stream).expect("the request is sent");
         std::thread::scope(|scope| {

@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 const BLOCKS: u32 = 250;
+const PORTS_OF_BLOCK: u16 = 64;
 /// The number of locks that a thread keeps. Without a limit, a test with many cases would use up all blocks.
 const KEPT_LOCKS: usize = 8;
 
@@ -46,7 +47,8 @@ impl AddressBlock {
         block
     }
 
-    /// Claims the block 127.`number`.0.0/16, unless it is locked, or the proxy of an earlier test still listens in it.
+    /// Claims the block 127.`number`.0.0/16, unless it is locked, the proxy of an earlier test still listens in it,
+    /// or a program uses one of its [ports](AddressBlock::port).
     pub fn try_claim(number: u32) -> Option<AddressBlock> {
         let name = format!("tcpffee-test-block-{number}");
         let name = net::SocketAddr::from_abstract_name(name).expect("the name is short");
@@ -58,8 +60,10 @@ impl AddressBlock {
             Err(error) if error.kind() == ErrorKind::AddrInUse => return None,
             Err(error) => panic!("lock of block {number}: {error}"),
         };
-        let thread = rustix::thread::gettid().as_raw_pid().cast_unsigned();
-        (!super::process::listens(thread, block.statistics(0))).then_some(block)
+        let ports = block.port(0)..=block.port(PORTS_OF_BLOCK - 1);
+        let is_in_the_way =
+            |it: SocketAddr| it == block.statistics(0) || ports.contains(&it.port());
+        (!super::ports::sockets().any(is_in_the_way)).then_some(block)
     }
 
     /// An address of the block.
@@ -98,7 +102,7 @@ impl AddressBlock {
     /// from 10,000 to 26,383, below the ephemeral range. No other test may listen on such a port,
     /// even at an address of its own, because that would block the port on `0.0.0.0`.
     pub fn port(&self, number: u16) -> u16 {
-        assert!(number < 64, "a block has 64 ports");
-        10_000 + u16::from(self.number) * 64 + number
+        assert!(number < PORTS_OF_BLOCK, "a block has no more ports");
+        10_000 + u16::from(self.number) * PORTS_OF_BLOCK + number
     }
 }

@@ -9,7 +9,7 @@ use super::backend::Conn;
 use super::{Backend, Proxy, eventually};
 
 /// The port of these servers, for the `port` of a check.
-pub const HEALTH_PORT: u16 = 8080;
+pub const HEALTH_PORT: u16 = 5294;
 
 /// An HTTP server that answers health checks with 200 or 503, as the test wants, and records them.
 #[derive(Debug)]

@@ -22,6 +22,7 @@ pub mod http; // a client of the statistics server
 pub mod log; // the log of a process
 pub mod named_service; // the same tests in a named service
 pub mod netns; // network namespaces
+pub mod ports; // ports that no other program uses
 pub mod process; // what /proc says about a process
 pub mod proxy; // the program under test
 pub mod random; // random numbers from a seed
@@ -29,7 +30,9 @@ pub mod real; // other programs in front of and behind the proxy
 pub mod rng; // the random choices of simulations
 pub mod service_manager; // in the place of systemd
 pub mod settings; // the configuration of a test
+pub mod signals; // what the started programs inherit
 pub mod slow_disk; // syncs that are slow, hang or fail
+pub mod startup; // the same settings on every machine
 pub mod stopped_thread; // stops one thread of a process
 pub mod traffic; // clients in the background
 pub mod udp; // servers and clients for UDP

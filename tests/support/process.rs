@@ -115,19 +115,23 @@ fn connected(local: SocketAddr, peer: SocketAddr) -> Option<String> {
 
 /// How many sockets listen at exactly this address in the network namespace of `pid`.
 pub fn listeners(pid: u32, address: SocketAddr) -> usize {
+    let table = if address.is_ipv4() { "tcp" } else { "tcp6" };
+    let all = bound_addresses(pid, table);
+    all.filter(|it| *it == address).count()
+}
+
+/// The local addresses in a table of `/proc/PID/net`: of the listeners for TCP, and of all sockets for UDP.
+pub(crate) fn bound_addresses(pid: u32, table: &str) -> impl Iterator<Item = SocketAddr> + use<> {
     const LISTEN: &str = "0A";
-    let file = if address.is_ipv4() { "tcp" } else { "tcp6" };
-    let Ok(table) = File::open(format!("/proc/{pid}/net/{file}")) else {
-        return 0;
-    };
-    let lines = BufReader::new(table).lines().map_while(Result::ok);
+    let is_udp = table.starts_with("udp");
+    let file = File::open(format!("/proc/{pid}/net/{table}")).into_iter();
+    let lines = file.flat_map(|it| BufReader::new(it).lines().map_while(Result::ok));
     // The kernel lists listeners first; a hundred thousand connections in TIME_WAIT may follow,
     // and reading them all would take longer than starting a proxy.
     lines
         .skip(1)
-        .take_while(|line| line.split_whitespace().nth(3) == Some(LISTEN))
-        .filter(|line| line.split_whitespace().nth(1).and_then(parse_address) == Some(address))
-        .count()
+        .take_while(move |line| is_udp || line.split_whitespace().nth(3) == Some(LISTEN))
+        .filter_map(|line| parse_address(line.split_whitespace().nth(1)?))
 }
 
 /// `0100007F:14A0`: 32-bit words in the machine's order, the port in hexadecimal.

@@ -14,6 +14,7 @@ use rustix::process::{
 };
 use tempfile::TempDir;
 
+use super::signals::Signals;
 use super::wait::{PATIENCE, eventually, eventually_some, holds_within};
 use super::{Log, Settings, named_service, process};
 
@@ -107,6 +108,7 @@ pub struct Builder {
     env: Vec<(String, String)>,
     descriptors: Option<u32>,
     wrapper: Vec<String>,
+    signals: Option<Signals>,
     unread_stderr: bool,
 }
 
@@ -138,6 +140,12 @@ impl Builder {
     /// Soft and hard limit of descriptors.
     pub fn descriptors(mut self, limit: u32) -> Builder {
         self.descriptors = Some(limit);
+        self
+    }
+
+    /// Starts it with these signal settings instead of the defaults.
+    pub fn signals(mut self, signals: Signals) -> Builder {
+        self.signals = Some(signals);
         self
     }
 
@@ -226,6 +234,9 @@ impl Builder {
         command
             .args(["run", "--config"])
             .arg(self.state.config_path());
+        if let Some(signals) = self.signals {
+            signals.apply_to(&mut command);
+        }
         environment(&mut command, &self.state);
         command.envs(named_service::variables(&self.env));
         command
@@ -237,17 +248,6 @@ impl Builder {
 }
 
 fn environment(command: &mut Command, state: &ProxyFiles) {
-    for name in [
-        "TCPFFEE_KEY_TYPE",
-        "TCPFFEE_KEY_FIRST_MESSAGE_SLICE_START",
-        "TCPFFEE_KEY_FIRST_MESSAGE_SLICE_END",
-        "TCPFFEE_MAC_ADDRESS",
-        "NOTIFY_SOCKET",
-        "WATCHDOG_USEC",
-        "WATCHDOG_PID",
-    ] {
-        command.env_remove(name);
-    }
     command
         .env("TCPFFEE_CONFIG_PATH", state.config_path())
         .env("TCPFFEE_PID_PATH", state.pid_path())
@@ -392,6 +392,7 @@ impl Proxy {
             env: Vec::new(),
             descriptors: None,
             wrapper: Vec::new(),
+            signals: None,
             unread_stderr: false,
         }
     }

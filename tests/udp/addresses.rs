@@ -9,6 +9,7 @@ const ANY_V4: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
 const ANY_V6: IpAddr = IpAddr::V6(Ipv6Addr::UNSPECIFIED);
 
 #[test]
+#[ignore = "needs IPv6"]
 fn answers_come_from_the_address_that_the_client_wrote_to() {
     let scene = Scene::new(1);
     let block = &scene.fleet.block;
@@ -57,6 +58,7 @@ fn a_portmap_may_give_udp_another_target() {
 }
 
 #[test]
+#[ignore = "needs IPv6"]
 fn a_host_name_that_only_udp_uses_is_looked_up_and_an_own_listener_is_not_used() {
     let scene = Scene::new(0);
     let port = scene.fleet.block.port(0);

@@ -25,6 +25,7 @@ fn datagrams_of_all_sizes_pass_unchanged() {
 }
 
 #[test]
+#[ignore = "needs IPv6"]
 fn the_largest_datagram_of_ipv6_passes_and_is_dropped_towards_ipv4() {
     let scene = Scene::new(1);
     let ip = Ipv6Addr::LOCALHOST;

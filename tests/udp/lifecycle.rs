@@ -75,6 +75,7 @@ fn a_removed_port_closes_with_its_last_session_and_a_taken_one_changes_nothing()
 }
 
 #[test]
+#[ignore = "needs IPv6"]
 fn old_and_new_clients_are_served_when_bind_addr_changes() {
     let scene = Scene::new(1);
     let (block, port) = (&scene.fleet.block, scene.fleet.block.port(0));

@@ -10,9 +10,9 @@ use crate::udp::*;
 /// Asks so many questions, one after the other. Each must be answered. The ports are below those that
 /// the kernel chooses, and differ.
 fn flood(scene: &Scene, clients: u32, questions: u16) {
-    for number in 0..questions {
+    for (number, port) in (0_u16..).zip(support::ports::unused(questions)) {
         let from = scene.fleet.block.client(100 + u32::from(number) % clients);
-        let client = UdpClient(UdpSocket::bind((from, 10_000 + number)).unwrap());
+        let client = UdpClient(UdpSocket::bind((from, port)).unwrap());
         client.0.connect(scene.fleet.listener(PORT)).unwrap();
         client.0.set_read_timeout(Some(support::PATIENCE)).unwrap();
         assert_eq!(client.ask(), "g0");

@@ -61,7 +61,7 @@ fn no_limit_of_threads_cuts_a_connection_of_a_cluster() {
 }
 
 #[test]
-#[ignore = "takes long"]
+#[ignore = "takes long, needs prlimit"]
 fn no_limit_of_descriptors_cuts_a_connection() {
     for serving in [Serving::start(), Serving::clustered()] {
         let open = serving.proxy.settled_descriptors();

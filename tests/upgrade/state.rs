@@ -32,7 +32,7 @@ fn orders_health_events_and_counters_stay() {
         .settings
         .clone()
         .check(3, "interval = 0.05\nfall = 1")
-        .check(3, "interval = 0.05\nfall = 100\nport = 1");
+        .check(3, "interval = 0.05\nfall = 100\nport = 5297");
     let mut proxy = Proxy::start(&settings);
     proxy.reload_ok(&settings);
     let open: Vec<_> = (0..6)

@@ -101,3 +101,6 @@ pub mod settings; // timeouts and limits
 fn unpoisoned<T>(result: std::sync::LockResult<T>) -> T {
     result.unwrap_or_else(std::sync::PoisonError::into_inner)
 }
+
+#[cfg(test)]
+tcpffee_test_support::prepare_at_startup!();

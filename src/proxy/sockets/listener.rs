@@ -431,6 +431,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs IPv6"]
     fn a_closing_listener_works_without_a_filter() {
         for address in [free_address(), SocketAddr::from((Ipv6Addr::LOCALHOST, 0))] {
             let socket = bind_all(address, 1, OPTIONS, true).expect("bind").remove(0);

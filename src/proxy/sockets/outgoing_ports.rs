@@ -111,6 +111,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs IPv6"]
     fn outgoing_connections_are_found_and_listeners_are_not() {
         for ip in [
             IpAddr::from(Ipv4Addr::LOCALHOST),

@@ -124,17 +124,16 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn pipes_that_are_too_small_are_not_used() {
-        // Test the per-user limit on pipe memory. If run as root, the test's thread switches to an
-        // unprivileged user that has no other pipes.
+        // The test uses up a user's limit on pipe memory. Its thread switches to a user of its own,
+        // so that no other test or program lacks pipes meanwhile.
         let pages = std::fs::read_to_string("/proc/sys/fs/pipe-user-pages-soft").expect("/proc");
         let bytes = pages.trim().parse::<usize>().expect("a number") * 4096;
         let many = bytes / SIZES[2] + 100;
         let take_all = move || {
-            if rustix::process::geteuid().is_root() {
-                let user = rustix::process::Uid::from_raw(54_321);
-                rustix::thread::set_thread_res_uid(user, user, user).expect("root may");
-            }
+            let user = rustix::process::Uid::from_raw(54_321);
+            rustix::thread::set_thread_res_uid(user, user, user).expect("the test runs as root");
             let mut pool = PipePool::new(many);
             let in_use: Vec<Pipe> = std::iter::from_fn(|| pool.take()).collect();
             assert!(in_use.len() < many, "the system limits them");

@@ -131,7 +131,8 @@ fn assert_cut_and_moved(alder: &HealthServer) {
 fn a_server_that_answers_503_loses_its_connections_with_haproxy_and_here() {
     in_guide(HAPROXY, || {
         let _servers = servers();
-        let [alder, _birch] = ["alder", "birch"].map(|name| HealthServer::start(place(name)));
+        let [alder, _birch] =
+            ["alder", "birch"].map(|name| HealthServer::start_at(place(name), 8080));
         let old = Haproxy::start(&block(CHECK_BEFORE), &PORTS[..1]);
         assert_cut_and_moved(&alder);
         drop(old);

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::stats::api::{PORT, list, three_groups};
 use crate::support::http;
-use crate::support::{Fleet, Proxy, client, eventually};
+use crate::support::{Fleet, Proxy, client, eventually, ports};
 
 #[test]
 fn groups_are_shown_with_their_clients_targets_and_checks() {
@@ -150,10 +150,9 @@ fn every_group_and_check_is_on_one_page() {
 fn at_most_1000_targets_are_listed_and_the_rest_is_counted() {
     let fleet = Fleet::on_ports(1, &[PORT]);
     let host = fleet.block.backend(0);
-    let many: Vec<(u16, String)> = (0..1_200)
-        .map(|number| (20_000 + number, format!("{host}:{}", 20_000 + number)))
-        .collect();
-    let settings = fleet.settings.clone().set("ports", vec!["20000-21199"]);
+    let range = ports::unused(1_200);
+    let settings = fleet.settings.clone().set("ports", ports::written(&range));
+    let many = Vec::from_iter(range.map(|port| (port, format!("{host}:{port}"))));
     let settings = settings.group_ports(0, &many).check(0, "interval = 600");
     let proxy = Proxy::start(&settings);
     let group = http::json(proxy.statistics(), "/api/v1/groups/0");

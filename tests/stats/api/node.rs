@@ -200,7 +200,7 @@ fn the_configuration_is_shown_without_secrets() {
     let secret = |word| {
         format!(
             "http_headers = {{ Authorization = \"Bearer {word}\" }}\n\
-             http_body = \"password={word}\"\nhttp_target = \"/x\"\nport = 8080"
+             http_body = \"password={word}\"\nhttp_target = \"/x\"\nport = 5294"
         )
     };
     let mut proxy = Proxy::start(&settings.clone().check(1, &secret("hunter2")));

@@ -30,7 +30,7 @@ fn a_node_is_ready_at_its_limits_and_without_groups_until_it_stops() {
     assert_eq!(reasons(&proxy), json!([]));
     for settings in [
         settings.clone().group_set(0, "drain", true),
-        settings.check(0, "port = 1\ninterval = 0.1"),
+        settings.check(0, "port = 5297\ninterval = 0.1"),
     ] {
         proxy.reload_ok(&settings);
         eventually("no group is Up", || {

@@ -49,8 +49,8 @@ fn addresses(block: &AddressBlock, count: usize) -> Vec<PeerAddress> {
             let host = block.address(1, number);
             PeerAddress {
                 id: NodeId(number.into()),
-                logs: SocketAddr::from((host, 9401)),
-                proposals: SocketAddr::from((host, 9402)),
+                logs: SocketAddr::from((host, 2341)),
+                proposals: SocketAddr::from((host, 2343)),
             }
         })
         .collect()

@@ -11,3 +11,5 @@ mod register;
 mod secrets;
 mod service;
 mod warnings;
+
+tcpffee_test_support::prepare_at_startup!();

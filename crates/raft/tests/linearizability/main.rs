@@ -23,6 +23,8 @@ use crate::workload::Workload;
 use tcpffee_test_support::random::Random;
 use tcpffee_test_support::wait::eventually;
 
+tcpffee_test_support::prepare_at_startup!();
+
 const CLIENTS: usize = 6;
 
 /// The longest time for a result without faults.

@@ -16,9 +16,9 @@ use tcpffee_test_support::wait::{eventually, eventually_some};
 /// Nodes of the cluster.
 pub const NODES: usize = 3;
 
-const LOGS_PORT: u16 = 9301;
-const PROPOSALS_PORT: u16 = 9302;
-const CLIENTS_PORT: u16 = 9303;
+const LOGS_PORT: u16 = 2341;
+const PROPOSALS_PORT: u16 = 2343;
+const CLIENTS_PORT: u16 = 5280;
 
 /// The timeout for `status`.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(300);

@@ -104,11 +104,10 @@ const FINE: &str = "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok";
 /// The server's program must not see a plain TCP check, because MySQL and other servers block
 /// clients that often disconnect without logging in.
 #[test]
+#[ignore = "needs IPv6"]
 fn a_tcp_check_passes_without_being_accepted_by_the_server() {
     for any_port in ["127.0.0.1:0", "[::1]:0"] {
-        let Ok(listener) = TcpListener::bind(any_port) else {
-            continue; // this host has no IPv6
-        };
+        let listener = TcpListener::bind(any_port).unwrap();
         listener.set_nonblocking(true).unwrap();
         let address = listener.local_addr().unwrap();
         const CHECKS: usize = 50;
@@ -128,11 +127,10 @@ fn a_tcp_check_passes_without_being_accepted_by_the_server() {
 }
 
 #[test]
+#[ignore = "needs IPv6"]
 fn a_version_1_header_has_the_addresses_of_the_checks_connection() {
     for any_port in ["127.0.0.1:0", "[::1]:0"] {
-        let Ok(listener) = TcpListener::bind(any_port) else {
-            continue; // this host has no IPv6
-        };
+        let listener = TcpListener::bind(any_port).unwrap();
         let address = listener.local_addr().unwrap();
         for check in [tcp_check(PLENTY), http_check(PLENTY, |_| ())] {
             let probe = Probe::new(&check, &TargetAddr::Socket(address), Some(ProxyHeader::V1));

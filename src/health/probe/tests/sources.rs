@@ -112,6 +112,7 @@ fn for_targets_of_another_ip_family_the_kernel_chooses_the_source() {
 }
 
 #[test]
+#[ignore = "needs IPv6"]
 fn an_unreachable_address_does_not_hide_the_result_of_another() {
     let list = sources(&[NOT_HERE, "::1"]);
     let out_of_reach: SocketAddr = "192.0.2.1:9".parse().unwrap();

@@ -216,7 +216,7 @@ fn a_rolling_change_of_a_check_gives_no_node_of_a_pair_the_majority() {
 #[test]
 fn a_check_with_another_request_or_effect_has_its_own_vote() {
     for (keys, status) in [
-        ("fall = 1\nport = 9481", Status::Draining),
+        ("fall = 1\nport = 5281", Status::Draining),
         ("fall = 1\nfall_action = 'Disabled'", Status::Disabled),
     ] {
         let mut cluster = Cluster::start(2);

@@ -30,7 +30,7 @@ use crate::util::clock::Clock;
 use crate::util::watched_loops::WatchedLoops;
 
 /// The port on which every checked test server listens.
-const SERVER_PORT: u16 = 9480;
+const SERVER_PORT: u16 = 5280;
 
 pub struct Cluster {
     folder: TempDir,
@@ -67,8 +67,8 @@ impl Cluster {
         let host = |number| block.address(1, number);
         let peer = |number: u8| PeerAddress {
             id: NodeId(number.into()),
-            logs: SocketAddr::from((host(number), 9411)),
-            proposals: SocketAddr::from((host(number), 9413)),
+            logs: SocketAddr::from((host(number), 2341)),
+            proposals: SocketAddr::from((host(number), 2343)),
         };
         let node = |number: u8| Node {
             server: SocketAddr::from((host(number), SERVER_PORT)),

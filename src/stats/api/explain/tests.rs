@@ -9,7 +9,7 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::select;
 use rustix::io::Errno;
-use tcpffee_test_support::{AddressBlock, Backend, PATIENCE, client};
+use tcpffee_test_support::{AddressBlock, Backend, PATIENCE, client, ports};
 
 use super::forecast::Forecast;
 use super::*;
@@ -326,7 +326,7 @@ impl<'a> Rig<'a> {
     }
 
     fn run(&mut self, steps: Vec<Step>) -> Result<(), TestCaseError> {
-        for (source_port, step) in (27_000..).zip(steps) {
+        for (source_port, step) in ports::unused(steps.len() as u16).zip(steps) {
             match step {
                 Step::Connect {
                     client,

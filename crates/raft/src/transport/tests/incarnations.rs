@@ -90,7 +90,7 @@ fn a_later_start_of_the_same_store_replaces_the_earlier() {
 #[test]
 fn a_second_connection_of_the_same_incarnation_replaces_the_first() {
     let mut network = Network::open(vec![config(1)]);
-    let nobody = "127.0.0.1:1".parse().expect("an address");
+    let nobody = ([127, 0, 0, 1], tcpffee_test_support::ports::CLOSED).into();
     network
         .node(1)
         .transport

@@ -11,7 +11,7 @@ use crate::wire::fuzz::endpoint::{self, Endpoint};
 fn single_node(handshake_ms: u64) -> Network {
     let mut config = config(1);
     config.limits.handshake_ms = handshake_ms;
-    let nobody = "127.0.0.1:1".parse().expect("an address");
+    let nobody = ([127, 0, 0, 1], tcpffee_test_support::ports::CLOSED).into();
     config.peers = [2, 3]
         .map(|id| PeerAddress {
             id: NodeId(id),

@@ -13,7 +13,7 @@ use crate::wire::fuzz::endpoint::{self, Endpoint};
 /// Creates node 1, which accepts side streams and whose peer 2 is down. Also returns a channel with
 /// the sockets that the node passes to its side stream handler.
 fn accepting_node() -> (Network, mpsc::Receiver<std::net::TcpStream>) {
-    let nobody = "127.0.0.1:1".parse().expect("an address");
+    let nobody = ([127, 0, 0, 1], tcpffee_test_support::ports::CLOSED).into();
     let mut config = config(1);
     config.limits.handshake_ms = 60_000;
     config.peers.push(PeerAddress {
