@@ -113,6 +113,7 @@ Examples:
   tcpffee drain birch                              by name, until the next reload or restart
   tcpffee drain 1 --keep                           by id, until `tcpffee enable`
   tcpffee drain --host 192.0.2.20                  that machine, in all services
+  tcpffee drain birch --keep --unless-last         only if another group can take its new clients
   tcpffee drain birch --wait --timeout 3600        return when it is empty, or after an hour";
 
 /// Returns the text for `--version`: the version number, and the git commit if `build.rs` found
@@ -283,6 +284,7 @@ Examples:
 Examples:
   tcpffee sticks rebalance --dry-run
   tcpffee sticks rebalance --idle 5m
+  tcpffee sticks rebalance --group birch
   tcpffee sticks rebalance --close --limit 100")]
     Rebalance(Rebalance),
     /// Print all sticks in the format of `sticks import`: one line per stick, with key, group and

@@ -16,9 +16,8 @@ use crate::control::pid_file::{self, Holder};
 use crate::control::{self, Response, ResponseKind, UNKNOWN_COMMAND};
 use crate::util::{joined, shell_word};
 
-/// The hint that is printed if the running process does not recognise a command.
-const OLDER_PROCESS: &str = "the running process may be an older version without this command; restart \
-                             it, or use `tcpffee upgrade`, to run the installed version";
+/// The advice that is printed if the running process does not recognise a command.
+const RUN_INSTALLED: &str = "restart it, or use `tcpffee upgrade`, to run the installed version";
 
 /// Sends a command to the running process and prints the result.
 pub(crate) fn send(state: &StateDir, command: Command) -> ExitCode {
@@ -68,8 +67,15 @@ impl RunningProcess {
 
     /// Prints the final response of a command, and returns its exit code.
     pub fn print_result(&self, response: &Response) -> ExitCode {
-        self.lines(response).iter().for_each(|line| print(line));
+        self.print_report(&response.text, &response.lines);
         ExitCode::from(response.exit)
+    }
+
+    /// Prints a sentence of the running process, and indents its `details` below it.
+    pub fn print_report(&self, text: &str, details: &[String]) {
+        self.lines(text, details)
+            .iter()
+            .for_each(|line| print(line));
     }
 
     /// Inserts the user's `--name` or `--state` option into every `tcpffee` command that `text`
@@ -90,6 +96,10 @@ impl RunningProcess {
     ) -> Result<Response, Failure> {
         let name = command.to_string();
         let is_upgrade = command == Command::Order(control::order::Order::Upgrade);
+        let newer_option = match &command {
+            Command::Order(order) => order.newer_option(),
+            _ => None,
+        };
         let outcome = control::client::request(&self.pid_paths, command, on_progress);
         let response = outcome
             .map_err(|error| self.no_answer(&name, error))?
@@ -97,15 +107,23 @@ impl RunningProcess {
         if response.kind != ResponseKind::Failed {
             return Ok(response);
         }
-        let (mut lines, mut exit) = (self.lines(&response), response.exit);
+        let (mut lines, mut exit) = (self.lines(&response.text, &response.lines), response.exit);
         if response.text.starts_with(UNKNOWN_COMMAND) {
+            if let Some(option) = newer_option {
+                return Err(Failure::refused([format!(
+                    "nothing has changed, because the running process is an older version without \
+                     `{option}`; {RUN_INSTALLED}"
+                )]));
+            }
             if is_upgrade {
                 // The running process is a version that has no `upgrade` command, so it needs a
                 // restart. Drop its "unknown command" error, which would only alarm the operator.
                 lines.clear();
                 exit = Exit::NeedsRestart as u8;
             }
-            lines.push(OLDER_PROCESS.to_owned());
+            lines.push(format!(
+                "the running process may be an older version without this command; {RUN_INSTALLED}"
+            ));
         }
         Err(Failure { lines, exit })
     }
@@ -138,9 +156,9 @@ impl RunningProcess {
         failure
     }
 
-    fn lines(&self, response: &Response) -> Vec<String> {
-        let details = response.lines.iter().map(|line| format!("  {line}"));
-        let lines = [response.text.clone()].into_iter().chain(details);
+    fn lines(&self, text: &str, details: &[String]) -> Vec<String> {
+        let details = details.iter().map(|line| format!("  {line}"));
+        let lines = [text.to_owned()].into_iter().chain(details);
         lines.map(|line| self.with_options(&line)).collect()
     }
 }

@@ -11,8 +11,9 @@ use super::orders::order_groups;
 use super::output::{escaped, print, print_error};
 use super::wait::{NO_ANSWER, Wait};
 use crate::config::StateDir;
+use crate::control::chosen_groups::ChosenGroups;
 use crate::control::command::Command;
-use crate::control::order::{Order, time};
+use crate::control::order::{DrainedGroup, Order, time};
 use crate::stats::remaining::Remaining;
 use crate::util::{counted, joined, shell_word};
 
@@ -29,6 +30,9 @@ pub struct Drain {
     /// Keep the group drained through reloads and restarts, until `tcpffee enable`
     #[arg(long)]
     keep: bool,
+    /// Change nothing, and exit with 1, if no other group could take the new clients
+    #[arg(long)]
+    unless_last: bool,
     /// Show the remaining clients, and return when the group has no sticks or connections on any
     /// node
     #[arg(long)]
@@ -42,22 +46,49 @@ pub struct Drain {
 /// left.
 pub fn drain(state: &StateDir, arguments: Drain) -> ExitCode {
     let (process, started) = (RunningProcess::new(state), Instant::now());
-    let which = (&*arguments.group, arguments.host.as_deref());
-    let keep = arguments.keep;
-    let result =
-        order_groups(&process, which, |group| Order::Drain { group, keep }).and_then(|groups| {
-            let awaited = groups.iter().filter(|_| arguments.wait);
-            let mut results = awaited.map(|group| wait(&process, group, &arguments, started));
-            results
-                .find(|it| !matches!(it, Ok(Exit::Done)))
-                .unwrap_or(Ok(Exit::Done))
-        });
+    let result = give_orders(&process, &arguments).and_then(|groups| {
+        let awaited = groups.iter().filter(|_| arguments.wait);
+        let mut results =
+            awaited.map(|(group, id)| wait(&process, (group, *id), &arguments, started));
+        results
+            .find(|it| !matches!(it, Ok(Exit::Done)))
+            .unwrap_or(Ok(Exit::Done))
+    });
     result.map_or_else(|failure| failure.print(), ExitCode::from)
+}
+
+/// Drains the groups, and prints the results. Returns each group's name, with its stick id if the
+/// process has reported one.
+fn give_orders(
+    process: &RunningProcess,
+    arguments: &Drain,
+) -> Result<Vec<(String, Option<u32>)>, Failure> {
+    let (which, keep) = (
+        (&*arguments.group, arguments.host.as_deref()),
+        arguments.keep,
+    );
+    if !arguments.unless_last {
+        let groups = order_groups(process, which, |group| Order::Drain { group, keep })?;
+        return Ok(groups.into_iter().map(|group| (group, None)).collect());
+    }
+    let groups = ChosenGroups::new(which);
+    let drained: Vec<DrainedGroup> = process.ask(Order::DrainUnlessLast { groups, keep }.into())?;
+    let mut groups = Vec::new();
+    for group in drained {
+        process.print_report(&group.text, &group.lines);
+        let name = if arguments.host.is_some() {
+            group.handle
+        } else {
+            arguments.group.clone()
+        };
+        groups.push((name, Some(group.stick_id)));
+    }
+    Ok(groups)
 }
 
 fn wait(
     process: &RunningProcess,
-    group: &str,
+    (group, stick_id): (&str, Option<u32>),
     arguments: &Drain,
     started: Instant,
 ) -> Result<Exit, Failure> {
@@ -65,7 +96,7 @@ fn wait(
         let group = group.to_owned();
         process.ask::<Remaining>(Command::Remaining { group, stick_id })
     };
-    let mut last = request(None)?;
+    let mut last = request(stick_id)?;
     let mut wait = Wait::new(started, arguments.timeout);
     let (mut was_empty, mut is_first_line) = (false, true);
     loop {
@@ -117,12 +148,13 @@ fn remedy(group: &str, left: &Remaining) -> Option<String> {
             "  this stick never expires; use `tcpffee sticks move '{key}' GROUP --close`"
         ));
     }
-    if left.sticks > 0 {
-        let remedy = "  clients stay as long as they keep returning; `tcpffee sticks rebalance` moves \
-                      the idle ones; `--close` also cuts connections, of other groups too";
-        return Some(remedy.to_owned());
-    }
     let group = shell_word(group);
+    if left.sticks > 0 {
+        return Some(format!(
+            "  clients stay as long as they keep returning; `tcpffee sticks rebalance --group {group}` \
+             moves the idle ones; `--close` also cuts connections"
+        ));
+    }
     (left.connections > 0).then(|| {
         format!("  `tcpffee connections close --group {group}` closes a node's connections")
     })

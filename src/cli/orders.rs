@@ -1,7 +1,6 @@
 //! Commands that need preparation before they are sent to the running process. `reload --dry-run`
 //! reads the file given by `--config`, and `--host` is expanded into that host's groups.
 
-use std::net::ToSocketAddrs;
 use std::path::Path;
 use std::process::ExitCode;
 
@@ -9,6 +8,7 @@ use super::Exit;
 use super::client::{Failure, RunningProcess, send};
 use super::output::{print, print_error};
 use crate::config::{self, StateDir};
+use crate::control::chosen_groups::ChosenGroups;
 use crate::control::command::Command;
 use crate::control::order::{Draft, Order};
 
@@ -69,18 +69,12 @@ pub(super) fn set_status(
 /// Returns `group`, or every group of `host` if a host is given.
 pub(super) fn chosen_groups(
     process: &RunningProcess,
-    (group, host): (&str, Option<&str>),
+    which: (&str, Option<&str>),
 ) -> Result<Vec<String>, Failure> {
-    let Some(host) = host else {
-        return Ok(vec![group.to_owned()]);
-    };
-    let host = host.trim_matches(['[', ']']).to_owned();
-    // Ignore lookup errors: a name that does not resolve here may still match a target's host name.
-    let addresses = (&*host, 0)
-        .to_socket_addrs()
-        .into_iter()
-        .flatten()
-        .map(|it| it.ip().to_canonical())
-        .collect();
-    process.ask(Command::GroupsAt { host, addresses })
+    match ChosenGroups::new(which) {
+        ChosenGroups::Group(group) => Ok(vec![group]),
+        ChosenGroups::Host { host, addresses } => {
+            process.ask(Command::GroupsAt { host, addresses })
+        }
+    }
 }

@@ -13,7 +13,7 @@ pub(super) fn rebalance(state: &StateDir, arguments: Rebalance) -> ExitCode {
 }
 
 fn run_steps(process: &RunningProcess, arguments: Rebalance) -> Result<ExitCode, Failure> {
-    let (mut step, mut progress) = (RebalanceStep::Start(arguments), Progress::new());
+    let (mut step, mut progress) = (RebalanceStep::first(arguments), Progress::new());
     loop {
         let mut response = process.request(Order::SticksRebalance(step).into(), &mut |_| {})?;
         let Some(data) = response.data.take() else {

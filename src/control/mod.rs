@@ -12,8 +12,10 @@
 //!
 //! During an upgrade, clients and processes of different versions talk to each other. To add a
 //! command, add a variant to `Command` or `Order`. An older process responds to it with
-//! [`UNKNOWN_COMMAND`].
+//! [`UNKNOWN_COMMAND`]. An option that must not be ignored needs a variant too, because an older
+//! process may skip an unknown field.
 
+pub(crate) mod chosen_groups; // the groups that a command names: one group, or all of a host
 pub(crate) mod client; // sends commands to the control socket
 pub(crate) mod command; // the commands that a client can send
 pub(crate) mod import; // the requests of `tcpffee sticks import`

@@ -10,6 +10,7 @@ use clap::ValueHint;
 use crossbeam_channel::{Receiver, Sender, bounded};
 use serde::{Deserialize, Serialize};
 
+use super::chosen_groups::ChosenGroups;
 use super::import::ImportStep;
 use super::rebalance::RebalanceStep;
 use super::{EXIT_FAILED, Response, ResponseKind};
@@ -85,6 +86,10 @@ pub(crate) enum Order {
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         keep: bool,
     },
+    /// `tcpffee drain --unless-last`: drain all chosen groups, or none. The response has a
+    /// [`DrainedGroup`] for each group.
+    #[command(skip)]
+    DrainUnlessLast { groups: ChosenGroups, keep: bool },
     /// Send no clients to a group; its clients get another group when they connect next
     ///
     /// The group becomes Disabled. Open connections are cut only if the group has
@@ -176,6 +181,19 @@ pub(crate) struct EnableWait {
     pub timeout: Option<Duration>,
 }
 
+/// The result of `tcpffee drain --unless-last` for one group.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct DrainedGroup {
+    /// The number or name by which commands find the group.
+    pub handle: String,
+    /// The id by which `--wait` finds the group, even after a reload has renumbered it.
+    pub stick_id: u32,
+    /// The sentence that a plain `drain` prints for the group.
+    pub text: String,
+    /// The detail lines that are printed below `text`.
+    pub lines: Vec<String>,
+}
+
 /// A configuration file that is not installed yet, sent to the process by
 /// `reload --dry-run --config`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -193,6 +211,18 @@ impl Order {
             host: None,
             wait: Box::default(),
             stick_id,
+        }
+    }
+
+    /// Returns the option for which a process of 0.6.0 or older refuses this order, if there is one.
+    pub fn newer_option(&self) -> Option<&'static str> {
+        match self {
+            Order::DrainUnlessLast { .. } => Some("drain --unless-last"),
+            Order::SticksRebalance(RebalanceStep::StartFor { groups, .. }) => Some(match groups {
+                ChosenGroups::Group(_) => "sticks rebalance --group",
+                ChosenGroups::Host { .. } => "sticks rebalance --host",
+            }),
+            _ => None,
         }
     }
 
@@ -222,6 +252,9 @@ impl std::fmt::Display for Order {
             }
             Order::Stop => f.write_str("stop"),
             Order::Drain { group, keep } => write!(f, "drain {group}{}", option(keep, " --keep")),
+            Order::DrainUnlessLast { groups, keep } => {
+                write!(f, "drain {groups}{} --unless-last", option(keep, " --keep"))
+            }
             Order::Disable { group, keep, .. } => {
                 write!(f, "disable {group}{}", option(keep, " --keep"))
             }

@@ -8,6 +8,7 @@ use std::time::Duration;
 use clap::ValueHint;
 use serde::{Deserialize, Serialize};
 
+use super::chosen_groups::ChosenGroups;
 use super::order::time;
 
 /// The arguments of `tcpffee sticks rebalance`.
@@ -23,6 +24,14 @@ pub(crate) struct Rebalance {
     /// Only the clients of this service
     #[arg(long, value_name = "NAME", value_hint = ValueHint::Other)]
     pub service: Option<String>,
+    /// Only move clients out of this group, or into it
+    #[arg(long, value_name = "GROUP", conflicts_with = "service", value_hint = ValueHint::Other)]
+    #[serde(skip)]
+    pub group: Option<String>,
+    /// Instead of --group: all groups with a target on the given machine, in all services
+    #[arg(long, value_name = "ADDRESS", conflicts_with_all = ["group", "service"], value_hint = ValueHint::Hostname)]
+    #[serde(skip)]
+    pub host: Option<String>,
     /// Move at most this many clients
     #[arg(long, value_name = "N", value_hint = ValueHint::Other)]
     pub limit: Option<u64>,
@@ -36,7 +45,26 @@ pub(crate) struct Rebalance {
 #[serde(rename_all = "snake_case")]
 pub(crate) enum RebalanceStep {
     Start(Rebalance),
-    Continue { run: u64 },
+    /// Starts a rebalance with `--group` or `--host`. An older process refuses this step, but would
+    /// ignore a new field in `Start`, and move the clients of all groups.
+    StartFor {
+        groups: ChosenGroups,
+        options: Rebalance,
+    },
+    Continue {
+        run: u64,
+    },
+}
+
+impl RebalanceStep {
+    /// Creates the first request for these arguments.
+    pub fn first(options: Rebalance) -> RebalanceStep {
+        let groups = match (options.group.as_deref(), options.host.as_deref()) {
+            (None, None) => return RebalanceStep::Start(options),
+            (group, host) => ChosenGroups::new((group.unwrap_or_default(), host)),
+        };
+        RebalanceStep::StartFor { groups, options }
+    }
 }
 
 #[derive(Debug, Serialize, Deserialize)]

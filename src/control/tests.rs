@@ -539,6 +539,27 @@ fn the_protocol_is_the_one_of_released_versions() {
     }
 }
 
+/// A process of 0.6.0 ignores unknown fields in `start`, so the new options must not travel there.
+#[test]
+fn only_a_rebalance_of_all_groups_starts_as_in_released_versions() {
+    let first_step = |group: Option<&str>| {
+        serde_json::json!(rebalance::RebalanceStep::first(rebalance::Rebalance {
+            idle: Duration::ZERO,
+            close: false,
+            service: None,
+            group: group.map(str::to_owned),
+            host: None,
+            limit: None,
+            dry_run: false,
+        }))
+    };
+    let released = serde_json::json!({ "start": {
+        "idle": { "secs": 0, "nanos": 0 }, "close": false, "service": null, "limit": null, "dry_run": false,
+    }});
+    assert_eq!(first_step(None), released);
+    assert_eq!(first_step(Some("birch")).get("start"), None);
+}
+
 /// Simulates a hung process with a listener that never responds to its connections.
 #[test]
 #[ignore = "takes long"]

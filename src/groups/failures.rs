@@ -12,10 +12,11 @@ use rustix::io::Errno;
 
 use super::misses::NextTry;
 use super::udp::LastTime;
-use super::{Group, Miss, Status, Target, TargetState};
+use super::{Group, Groups, Miss, Status, Target, TargetState};
 use crate::config::{Balance, Protocol};
 use crate::net::address::Port;
 use crate::util::clock::Millis;
+use crate::util::shell_word;
 
 /// How long new clients avoid a target after it refused a connect. The pause is short, because
 /// another refusal costs a client no time.
@@ -158,6 +159,35 @@ impl LastFailure {
             self.recovered.note(now);
             self.at_ms.store(0, Ordering::Relaxed);
         }
+    }
+}
+
+impl Groups {
+    /// Returns advice to append to a message about a failed connect to `group`, if the group's known
+    /// clients will not leave by themselves although another group is Up. Otherwise the text is empty.
+    ///
+    /// `new_sticks` is the number of the group's sticks that belong to new clients, which do leave.
+    pub(crate) fn stranded_advice(&self, group: &Group, new_sticks: u64) -> String {
+        let state = group.state();
+        let why = if !state.status.is_usable() || state.is_out_by_checks() {
+            return String::new();
+        } else if state.is_out_on_purpose {
+            "the group is drained"
+        } else if !group.settings.has_deciding_check() {
+            "no health check can take the group out"
+        } else {
+            return String::new();
+        };
+        let mut others = self
+            .of_service(group.service)
+            .filter(|it| it.id != group.id);
+        if group.counters.sticks() <= new_sticks || !others.any(|it| it.status() == Status::Up) {
+            return String::new();
+        }
+        format!(
+            "; its known clients stay there, because {why}; `tcpffee disable {} --keep` moves them",
+            shell_word(&group.settings.handle())
+        )
     }
 }
 

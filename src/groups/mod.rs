@@ -212,6 +212,20 @@ impl Groups {
         }
     }
 
+    /// Finds all groups with a target that has the name `host`, or uses one of the `addresses`.
+    ///
+    /// # Errors
+    /// Fails if there is no such group.
+    pub(crate) fn find_at(&self, host: &str, addresses: &[IpAddr]) -> Result<Vec<&Group>, String> {
+        let found = Vec::from_iter(self.iter().filter(|it| it.is_at(host, addresses)));
+        if found.is_empty() {
+            return Err(format!(
+                "no group has a target at {host:?}; `tcpffee status --all` lists the groups"
+            ));
+        }
+        Ok(found)
+    }
+
     /// Returns all groups, each keyed by a text that [`Groups::find`] accepts. The key is the
     /// group's full name if that is unambiguous, and otherwise its number. Names are preferred
     /// because a later configuration may renumber the groups.

@@ -68,17 +68,8 @@ impl StatusSource for Statistics {
 
     fn groups_at(&self, host: &str, addresses: &[IpAddr]) -> Response {
         let generation = self.sources.proxy.in_force();
-        let found = generation
-            .groups
-            .iter()
-            .filter(|it| it.is_at(host, addresses));
-        let handles = BTreeSet::from_iter(found.map(|it| it.settings.handle()));
-        if handles.is_empty() {
-            return Response::failed(format!(
-                "no group has a target at {host:?}; `tcpffee status --all` lists the groups"
-            ));
-        }
-        Response::data(ResponseKind::Done, json!(handles))
+        let found = generation.groups.find_at(host, addresses);
+        answer(found.map(|all| BTreeSet::from_iter(all.iter().map(|it| it.settings.handle()))))
     }
 
     fn remaining(&self, group: &str, stick_id: Option<u32>) -> Response {

@@ -302,37 +302,63 @@ impl GroupManager {
         wait_for_cluster: impl FnOnce(),
     ) -> Result<Report, String> {
         let (link, generation) = (self.cluster.clone(), process.in_force());
-        let mut orders = link.as_ref().map(|it| it.orders());
-        self.save_orders_of(&generation, orders.as_deref_mut());
-        let group = match generation.groups.find(wanted) {
-            Ok(group) => group,
+        match generation.groups.find(wanted) {
+            Ok(group) => {
+                let reports =
+                    self.set_statuses(process, &[group], (status, keep), wait_for_cluster);
+                reports.map(|mut it| it.remove(0))
+            }
             Err(error) if status == Status::Up => {
+                let mut orders = link.as_ref().map(|it| it.orders());
+                self.save_orders_of(&generation, orders.as_deref_mut());
                 let has_ended =
                     self.end_order_of_removed(&generation, wanted, orders.as_deref_mut());
                 drop(orders);
                 wait_for_cluster();
-                return if has_ended {
+                if has_ended {
                     orders::report_removed(wanted, self.await_orders_saved())
                 } else {
                     Err(error)
-                };
+                }
             }
-            Err(error) => return Err(error),
-        };
-        let is_logged = link.as_ref().is_some_and(|it| it.can_log_orders());
-        if status == Status::Up {
-            forget_falls(process, group);
+            Err(error) => Err(error),
         }
-        let given = orders::give(process, &mut self.saved, group, (status, keep), is_logged)?;
-        self.send_order(
-            &generation,
-            group,
-            orders.as_deref_mut(),
-            status == Status::Up,
-        );
+    }
+
+    /// Works like [`GroupManager::set_status`] for several running groups at once, and returns a
+    /// report for each group.
+    ///
+    /// # Errors
+    /// A `--keep` order cannot be saved. Then no group changes.
+    pub fn set_statuses(
+        &mut self,
+        process: &dyn Process,
+        groups: &[&Group],
+        (status, keep): (Status, bool),
+        wait_for_cluster: impl FnOnce(),
+    ) -> Result<Vec<Report>, String> {
+        let (link, generation) = (self.cluster.clone(), process.in_force());
+        let mut orders = link.as_ref().map(|it| it.orders());
+        self.save_orders_of(&generation, orders.as_deref_mut());
+        let is_logged = link.as_ref().is_some_and(|it| it.can_log_orders());
+        let is_enable = status == Status::Up;
+        if is_enable {
+            groups.iter().for_each(|group| forget_falls(process, group));
+        }
+        let given = orders::give(process, &mut self.saved, groups, (status, keep), is_logged)?;
+        for group in groups {
+            self.send_order(&generation, group, orders.as_deref_mut(), is_enable);
+        }
         drop(orders);
         wait_for_cluster();
-        Ok(given.report(&generation, group, || self.await_orders_saved()))
+        let must_be_saved = given.iter().any(|it| it.must_be_saved);
+        let unsaved = must_be_saved
+            .then(|| self.await_orders_saved().err())
+            .flatten();
+        let reports = given.into_iter().zip(groups);
+        Ok(reports
+            .map(|(given, group)| given.report(&generation, group, unsaved.as_ref()))
+            .collect())
     }
 
     /// Keeps a group at `status` until `tcpffee enable`, because a check with `rise = "manual"` has

@@ -17,12 +17,14 @@ mod orders; // the commands `drain`, `disable` and `enable`
 pub(crate) mod preflight; // `tcpffee check`: finds problems that would prevent a start
 mod process; // gives the group manager access to the proxy and the health checks
 mod rebalance; // the command `sticks rebalance`
+mod receivers; // decides which groups may get the clients of another group
 mod reload; // applies a changed configuration
 pub mod signals; // turns Unix signals into stop and reload commands
 mod start; // the sequence of a cold start, and of the start after an upgrade
 mod starting; // the individual steps of starting the process
 mod stop; // lets open connections end, then saves the state
 pub mod systemd; // reports to the service manager, and feeds its watchdog
+mod unless_last; // the command `drain --unless-last`
 pub mod upgrade; // hands the running process's state over to a newly installed binary
 pub(crate) mod verdicts; // acts on health check results without waiting for a client
 
@@ -192,6 +194,7 @@ impl Supervisor {
         };
         match &order {
             Order::Drain { .. }
+            | Order::DrainUnlessLast { .. }
             | Order::Disable { .. }
             | Order::Enable { .. }
             | Order::SticksRemove { .. }
@@ -216,6 +219,9 @@ impl Supervisor {
             }
             Order::Drain { group, keep } => {
                 answer(reply, self.set_status(group, Status::Draining, *keep))
+            }
+            Order::DrainUnlessLast { groups, keep } => {
+                self.drain_unless_last((groups, *keep), &order.to_string(), reply)
             }
             Order::Disable { group, keep, .. } => {
                 answer(reply, self.set_status(group, Status::Disabled, *keep))
@@ -247,6 +253,17 @@ impl Supervisor {
         // A failed check with `rise = "manual"` takes its group out until an `enable`. Apply any
         // such pending failure first, so that it cannot undo an `enable` given now.
         self.follow_verdicts();
+        self.change_groups(|manager, process, wait_for_cluster| {
+            manager.set_status(process, (group, status, keep), wait_for_cluster)
+        })
+    }
+
+    /// Calls `change` with the group manager, the running process, and a function that waits briefly
+    /// until the cluster has applied this node's orders.
+    fn change_groups<T>(
+        &mut self,
+        change: impl FnOnce(&mut GroupManager, &RunningProcess<'_>, &dyn Fn()) -> T,
+    ) -> T {
         let process = RunningProcess {
             proxy: &mut self.proxy,
             health: &self.health,
@@ -255,8 +272,7 @@ impl Supervisor {
         };
         let generation = process.proxy.in_force();
         let wait_for_cluster = || self.mode.wait_until_applied(&generation);
-        self.groups
-            .set_status(&process, (group, status, keep), wait_for_cluster)
+        change(&mut self.groups, &process, &wait_for_cluster)
     }
 
     /// Passes the latest DNS results to the health checks, the proxy's targets and the cluster's

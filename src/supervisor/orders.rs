@@ -50,27 +50,24 @@ pub struct Given {
     status_before: Status,
     is_new: bool,
     /// Whether the order has `--keep`, or has ended such an order.
-    must_be_saved: bool,
+    pub must_be_saved: bool,
 }
 
 impl Given {
     /// Builds the reply to the operator's `drain`, `disable` or `enable`. Call this after the
-    /// cluster has applied the command, so that the reply shows the resulting status.
+    /// cluster has applied the command, so that the reply shows the resulting status. `unsaved`
+    /// is the error that keeps the order from the disk, if any.
     pub fn report(
         self,
         generation: &Generation,
         group: &Group,
-        await_saved: impl FnOnce() -> io::Result<()>,
+        unsaved: Option<&io::Error>,
     ) -> Report {
         let has_changed = self.is_new || group.status() != self.status_before;
         let text = describe_change(group, self.status_before, has_changed);
         let mut lines = warnings(generation, group, self.status);
         lines.extend(duration(group, self.lasting));
-        if self.must_be_saved
-            && let Err(error) = await_saved()
-        {
-            lines.push(unsaved_warning(&error));
-        }
+        lines.extend(unsaved.filter(|_| self.must_be_saved).map(unsaved_warning));
         Report { text, lines }
     }
 }
@@ -81,42 +78,80 @@ fn unsaved_warning(error: &io::Error) -> String {
     )
 }
 
-/// Sets a group's status on this node. The status lasts until the next reload or restart, or with
+/// Sets the status of `groups` on this node. The status lasts until the next reload or restart, or with
 /// `keep` until `tcpffee enable`.
 ///
 /// `is_logged` means that the cluster's Raft log will store the new status, so a failure to save
 /// the local copy is ignored.
 ///
 /// # Errors
-/// `keep` is set, but the disk refuses at once to save the status.
+/// `keep` is set, but the disk refuses at once to save the status. Then no group changes.
 pub fn give(
     process: &dyn Process,
     saved_groups: &mut SavedGroups,
-    group: &Group,
+    groups: &[&Group],
     (status, keep): (Status, bool),
     is_logged: bool,
-) -> Result<Given, String> {
-    let lasting_before = saved_groups.order(group.id);
-    let lasting = match status {
-        Status::Up => None,
-        status if keep => Some(status),
-        _ => lasting_before,
-    };
-    let was_hold = group.counters.has_hold();
-    let is_hold = was_hold && !keep && lasting.is_some();
-    if (lasting, is_hold) != (lasting_before, was_hold) {
-        saved_groups.set_lasting_order(group.id, lasting, is_hold);
-        if keep
-            && !is_logged
-            && let Err(error) = saved_groups.file().await_saved(REFUSED_WITHIN)
-            && error.kind() != io::ErrorKind::WouldBlock
-        {
-            saved_groups.set_lasting_order(group.id, lasting_before, was_hold);
-            return Err(format!(
-                "the order cannot be saved, and nothing has changed: {error}; it works without --keep"
-            ));
-        }
+) -> Result<Vec<Given>, String> {
+    let changes = Vec::from_iter(groups.iter().map(|&group| {
+        let before = Lasting {
+            status: saved_groups.order(group.id),
+            is_hold: group.counters.has_hold(),
+        };
+        (group, before, before.after_order(status, keep))
+    }));
+    let unsaved = Vec::from_iter(changes.iter().filter(|(_, before, after)| before != after));
+    for (group, _, after) in &unsaved {
+        saved_groups.set_lasting_order(group.id, after.status, after.is_hold);
     }
+    if keep
+        && !is_logged
+        && !unsaved.is_empty()
+        && let Err(error) = saved_groups.file().await_saved(REFUSED_WITHIN)
+        && error.kind() != io::ErrorKind::WouldBlock
+    {
+        for (group, before, _) in unsaved {
+            saved_groups.set_lasting_order(group.id, before.status, before.is_hold);
+        }
+        return Err(format!(
+            "the order cannot be saved, and nothing has changed: {error}; it works without --keep"
+        ));
+    }
+    let given = changes
+        .into_iter()
+        .map(|(group, before, after)| apply(process, group, (status, keep), before, after));
+    Ok(batch(|| given.collect()))
+}
+
+/// A group's order that survives reloads and restarts.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Lasting {
+    /// The ordered status, or `None` if the group has no such order.
+    status: Option<Status>,
+    /// Whether the order comes from a failed check with `rise = "manual"`.
+    is_hold: bool,
+}
+
+impl Lasting {
+    fn after_order(self, ordered: Status, keep: bool) -> Lasting {
+        let status = match ordered {
+            Status::Up => None,
+            ordered if keep => Some(ordered),
+            _ => self.status,
+        };
+        let is_hold = self.is_hold && !keep && status.is_some();
+        Lasting { status, is_hold }
+    }
+}
+
+/// Applies an order to a running group, whose lasting order changes from `before` to `after`.
+fn apply(
+    process: &dyn Process,
+    group: &Group,
+    (status, keep): (Status, bool),
+    before: Lasting,
+    after: Lasting,
+) -> Given {
     // Store an override for `enable` only if the configuration drains or disables the group.
     // Otherwise just clear the override.
     let ordered = match status {
@@ -125,21 +160,21 @@ pub fn give(
     };
     let status_before = group.status();
     let is_new = group.status_override.get() != ordered;
-    batch(|| {
-        group.counters.set_lasting_order(lasting, is_hold);
-        if is_new {
-            group.status_override.set(ordered);
-            let reason = override_reason(status, lasting == Some(status));
-            process.report_change(group.id, reason, Level::Info);
-        }
-    });
-    Ok(Given {
+    group
+        .counters
+        .set_lasting_order(after.status, after.is_hold);
+    if is_new {
+        group.status_override.set(ordered);
+        let reason = override_reason(status, after.status == Some(status));
+        process.report_change(group.id, reason, Level::Info);
+    }
+    Given {
         status,
-        lasting,
+        lasting: after.status,
         status_before,
-        is_new: is_new || lasting != lasting_before,
-        must_be_saved: keep || lasting != lasting_before,
-    })
+        is_new: is_new || after.status != before.status,
+        must_be_saved: keep || after.status != before.status,
+    }
 }
 
 /// Builds the reply to `enable` for a group that is no longer configured. `saved` is the result of

@@ -204,7 +204,10 @@ impl<T: Transport> Session<T> {
                 _ => error.to_string(),
             };
             let group = upstream.group.settings.handle();
-            log::warn!("group {group} does not answer at {endpoint}: {why}{left_out}");
+            let is_new_client = self.assignment.is_some_and(|it| it.created);
+            let groups = &upstream.generation.groups;
+            let advice = groups.stranded_advice(upstream.group, is_new_client.into());
+            log::warn!("group {group} does not answer at {endpoint}: {why}{advice}{left_out}");
         }
     }
 

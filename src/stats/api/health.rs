@@ -331,8 +331,9 @@ fn failed_targets(generation: &Generation, now: Millis) -> Vec<String> {
             count => format!("; {} too", counted(count, "other port")),
         };
         Some(format!(
-            "{title}: {target} {what} the clients of port {port}: {}{more}",
-            failure.error
+            "{title}: {target} {what} the clients of port {port}: {}{more}{}",
+            failure.error,
+            generation.groups.stranded_advice(group, 0)
         ))
     };
     let hang_up = |group: &Group| {

@@ -5,7 +5,6 @@
 //! older sticks look idle for that much longer.
 
 mod plan; // chooses the clients that move, and their new groups
-mod receivers; // decides which groups may get clients
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::time::{Duration, Instant};
@@ -13,8 +12,10 @@ use std::time::{Duration, Instant};
 use serde_json::json;
 
 use super::Supervisor;
+use super::receivers::Receivers;
 use crate::config::{ServiceId, ServiceSettings};
 use crate::control::Reply;
+use crate::control::chosen_groups::ChosenGroups;
 use crate::control::rebalance::{Rebalance, RebalanceProgress, RebalanceStep};
 use crate::groups::{Group, Groups, Status, StickId};
 use crate::net::address::Port;
@@ -26,8 +27,7 @@ use crate::stick_table::{Cursor, ImportedStick, Key, PageLimits};
 use crate::util::clock::{Millis, in_ms};
 use crate::util::event_log::EventKind;
 use crate::util::{counted, listed};
-use plan::{Client, Move, Plan};
-use receivers::Receivers;
+use plan::{Client, Move, Plan, Scope};
 
 /// The maximum number of idle clients that one step moves.
 const MOVES_AT_ONCE: usize = 8_192;
@@ -49,6 +49,8 @@ pub(super) struct Run {
     asked_at: Instant,
     options: Rebalance,
     services: BTreeSet<ServiceId>,
+    /// The groups of `--group` or `--host`, by their stick ids, which a reload does not change.
+    scope: Scope,
     plan: Plan,
     plans: u32,
     /// The [`Run::circumstances`] for which `plan` was made.
@@ -112,6 +114,24 @@ impl Run {
         ];
         let remark = || Some(remarks.iter().find(|it| it.0)?.1.to_owned());
         self.receivers.obstacle(group, now).or_else(remark)
+    }
+
+    /// Returns why this host can test none of the groups that are Up in one of the run's services, as on a
+    /// standby that lacks its `bind_source` address.
+    fn why_untested(&self, groups: &Groups) -> Option<String> {
+        self.services.iter().find_map(|&service| {
+            let up = groups
+                .of_service(service)
+                .filter(|it| it.status() == Status::Up);
+            let why = |it: &Group| {
+                Some(format!(
+                    "{}: {}",
+                    it.title(),
+                    self.receivers.why_untested(it)?
+                ))
+            };
+            up.map(why).collect::<Option<Vec<_>>>()?.into_iter().next()
+        })
     }
 
     fn count(&mut self, done: &Move) {
@@ -217,7 +237,10 @@ impl Supervisor {
     pub(super) fn rebalance(&mut self, step: &RebalanceStep, reply: Reply) {
         let result = match step {
             RebalanceStep::Start(options) => self
-                .start_rebalance(options)
+                .start_rebalance(options, None)
+                .map(|run| (run, Duration::ZERO)),
+            RebalanceStep::StartFor { groups, options } => self
+                .start_rebalance(options, Some(groups))
                 .map(|run| (run, Duration::ZERO)),
             RebalanceStep::Continue { run } => match self.rebalance.take_if(|it| it.id == *run) {
                 Some(mut run) => match self.move_some(&mut run) {
@@ -258,8 +281,18 @@ impl Supervisor {
         reply.done(text, lines);
     }
 
-    fn start_rebalance(&self, options: &Rebalance) -> Result<Run, String> {
+    fn start_rebalance(
+        &self,
+        options: &Rebalance,
+        chosen: Option<&ChosenGroups>,
+    ) -> Result<Run, String> {
         let generation = self.proxy.in_force();
+        let chosen = chosen.map(|it| it.find(&generation.groups)).transpose()?;
+        let has_chosen_group = |service: ServiceId| {
+            chosen
+                .as_ref()
+                .is_none_or(|all| all.iter().any(|it| it.service == service))
+        };
         let all = generation
             .config
             .services
@@ -267,7 +300,8 @@ impl Supervisor {
             .filter(|it| it.has_ports());
         let named = all
             .clone()
-            .filter(|it| options.service.is_none() || it.name == options.service);
+            .filter(|it| options.service.is_none() || it.name == options.service)
+            .filter(|it| has_chosen_group(it.id));
         if let Some(name) = options
             .service
             .as_ref()
@@ -296,6 +330,9 @@ impl Supervisor {
                 .filter(|it| why_skipped(it).is_none())
                 .map(|it| it.id)
                 .collect(),
+            scope: chosen.as_ref().map_or(Scope::All, |all| {
+                Scope::Groups(all.iter().map(|it| it.stick_id).collect())
+            }),
             plan: Plan::default(),
             plans: 0,
             planned_for: (0, Vec::new()),
@@ -309,6 +346,14 @@ impl Supervisor {
             notes: named.filter_map(|it| why_skipped(it)).collect(),
         };
         self.make_plan(&mut run)?;
+        // Without `--group` or `--host`, the report gives this reason, and the command exits with 0.
+        if chosen.is_some()
+            && let Some(why) = run.why_untested(&generation.groups)
+        {
+            return Err(format!(
+                "no client has moved, because this node cannot test {why}"
+            ));
+        }
         if options.dry_run {
             for planned in run.plan.moves.split_off(run.plan.moves.len() - run.left()) {
                 run.count(&planned);
@@ -360,14 +405,14 @@ impl Supervisor {
             }
             run.after.clone_from(&run.before);
         }
-        run.receivers = Receivers::probe(&generation, &run.services, now);
+        run.receivers = Receivers::probe(&generation, &self.health.view(), &run.services, now);
         run.planned_for = run.circumstances(&generation);
         let plan = if run.options.close {
             plan::plan_apart
         } else {
             plan::plan
         };
-        run.plan = plan(&generation.groups, &run.receivers, clients, now);
+        run.plan = plan(&generation.groups, &run.receivers, &run.scope, clients, now);
         (run.plans, run.failures) = (run.plans + 1, 0);
         Ok(())
     }

@@ -3,14 +3,16 @@
 //! The group with the most clients for its weight gives its idlest client to the group with the fewest,
 //! until no move brings two groups closer. So no group both gets and gives clients. A client that may
 //! not move yet still takes its place in the plan, so that no other group falls below its share.
+//!
+//! With `--group` or `--host`, the plan is the same, but keeps only the moves in its [`Scope`].
 
 use std::cmp::Reverse;
-use std::collections::{BinaryHeap, HashMap};
+use std::collections::{BinaryHeap, HashMap, HashSet};
 use std::time::Duration;
 
-use super::receivers::Receivers;
 use crate::groups::{Group, Groups, PARTS, Status, StickId};
 use crate::stick_table::{Key, KeyRef, first_choice, pool_id};
+use crate::supervisor::receivers::Receivers;
 use crate::util::clock::Millis;
 
 pub(super) struct Client {
@@ -35,6 +37,27 @@ pub(super) struct Plan {
     pub busy: u64,
     /// The number of clients that should leave their group, but that no group can take.
     pub unplaced: u64,
+}
+
+/// The moves that a rebalance makes, and counts in its report.
+pub(super) enum Scope {
+    All,
+    /// The moves that leave or enter these groups. The clients of another drained group stay, because
+    /// its own maintenance may have other rules, such as a longer `--idle`.
+    Groups(HashSet<StickId>),
+}
+
+impl Scope {
+    /// Returns whether the scope includes a move from `from` to one of the groups `to`.
+    fn includes(&self, from: &Group, to: &[StickId]) -> bool {
+        match self {
+            Scope::All => true,
+            Scope::Groups(chosen) => {
+                chosen.contains(&from.stick_id)
+                    || (to.iter().any(|it| chosen.contains(it)) && !is_drained(from))
+            }
+        }
+    }
 }
 
 /// Returns whether an operator or the configuration has taken the group out, on any node.
@@ -66,6 +89,7 @@ struct Takers {
 struct Planner<'g> {
     groups: &'g Groups,
     receivers: &'g Receivers,
+    scope: &'g Scope,
     now: Millis,
     loads: HashMap<StickId, Load<'g>>,
     takers: Vec<Takers>,
@@ -78,14 +102,15 @@ struct Planner<'g> {
 pub(super) fn plan_apart(
     groups: &Groups,
     receivers: &Receivers,
+    scope: &Scope,
     mut clients: HashMap<StickId, Vec<Client>>,
     now: Millis,
 ) -> Plan {
     let connected = clients
         .iter_mut()
         .map(|(&id, all)| (id, all.extract_if(.., |it| it.connections > 0).collect()));
-    let mut both = plan(groups, receivers, connected.collect(), now);
-    let of_others = plan(groups, receivers, clients, now);
+    let mut both = plan(groups, receivers, scope, connected.collect(), now);
+    let of_others = plan(groups, receivers, scope, clients, now);
     both.moves.extend(of_others.moves);
     both.unplaced += of_others.unplaced;
     both
@@ -94,6 +119,7 @@ pub(super) fn plan_apart(
 pub(super) fn plan(
     groups: &Groups,
     receivers: &Receivers,
+    scope: &Scope,
     mut clients: HashMap<StickId, Vec<Client>>,
     now: Millis,
 ) -> Plan {
@@ -101,6 +127,7 @@ pub(super) fn plan(
     let mut planner = Planner {
         groups,
         receivers,
+        scope,
         now,
         loads: groups.iter().map(load).collect(),
         takers: Vec::new(),
@@ -172,7 +199,10 @@ impl Planner<'_> {
                 .is_ok()
             {
                 staying.push((client, takers));
-            } else if may_be_emptied && !self.move_below(u128::MAX, client, from.stick_id, takers) {
+            } else if may_be_emptied
+                && !self.move_below(u128::MAX, client, from.stick_id, takers)
+                && self.scope.includes(from, &self.takers[takers].all)
+            {
                 self.plan.unplaced += 1;
             }
         }
@@ -224,14 +254,19 @@ impl Planner<'_> {
             lightest.pop();
             lightest.extend(has_room.then_some(Reverse((burden, id))));
         };
+        let is_included = self.scope.includes(self.loads[&from].group, &[to]);
         self.loads.entry(from).and_modify(|it| it.sticks -= 1);
         self.loads.entry(to).and_modify(|it| {
             it.sticks += 1;
-            it.room -= if client.may_move { needed } else { 0 };
+            it.room -= if is_included && client.may_move {
+                needed
+            } else {
+                0
+            };
         });
-        if client.may_move {
+        if is_included && client.may_move {
             self.plan.moves.push(Move { client, from, to });
-        } else {
+        } else if is_included {
             self.plan.busy += 1;
         }
         true

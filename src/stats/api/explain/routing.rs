@@ -154,7 +154,7 @@ impl Forecaster<'_> {
         let now = self.sources.clock.now();
         if !candidates_for(groups, port, key, &[group.stick_id], now).is_empty() {
             forecast.advise(format!(
-                "to move the group's clients: `tcpffee disable {}`",
+                "to move the group's clients: `tcpffee disable {} --keep`",
                 shell_word(&group.settings.handle())
             ));
             if fails_but_accepts {

@@ -1,16 +1,20 @@
-//! Decides which groups may get clients in a rebalance. The rule is stricter than for new clients,
-//! because a moved client stays at a dead server unless a health check takes the group out.
+//! Decides which groups may get the clients of another group, for `sticks rebalance` and
+//! `drain --unless-last`. The rule is stricter than for new clients, because a moved client stays at a
+//! dead server unless a health check takes the group out.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
 use std::time::{Duration, Instant};
 
+use rustix::io::Errno;
 use rustix::net::sockopt;
 
 use crate::config::ServiceId;
 use crate::groups::{Group, Status, StickId, Target};
+use crate::health::HealthView;
 use crate::net::address::Port;
+use crate::net::fault::Fault;
 use crate::proxy::generation::Generation;
 use crate::proxy::sockets::connector::{self, Progress, Source, Started};
 use crate::util::clock::Millis;
@@ -23,18 +27,25 @@ const PROBE_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// The time after which no further test connects begin. The remaining groups count as reachable.
 const PROBING_TIME: Duration = Duration::from_secs(10);
 
+const UNREACHABLE: &str = "its server accepts no connection";
+
 #[derive(Default)]
 pub(super) struct Receivers {
+    /// The groups whose test connect has failed, or could not start.
     unreachable: HashSet<StickId>,
+    /// The services with a group that is not `unreachable`.
+    working: BTreeSet<ServiceId>,
+    /// The groups whose health checks or test connect cannot run on this host, each with the reason.
+    untested: HashMap<StickId, String>,
     /// The groups that hang up, however slowly, while another group of their service does not.
     hanging_up: HashSet<StickId>,
 }
 
 impl Receivers {
-    /// Connects once to each server of `services` that has no health check. If no server of a service
-    /// works, none is ruled out, since a move then harms nobody.
+    /// Connects once to each server of `services` that has no health check.
     pub fn probe(
         generation: &Generation,
+        health: &HealthView,
         services: &BTreeSet<ServiceId>,
         now: Millis,
     ) -> Receivers {
@@ -44,6 +55,14 @@ impl Receivers {
                 .iter()
                 .filter(|it| services.contains(&it.service))
         };
+        let mut untested = HashMap::from_iter(groups().filter_map(|group| {
+            let checks = health.awaited_checks(group, now);
+            let why = checks
+                .not_run
+                .first()
+                .filter(|_| checks.failed.is_empty())?;
+            Some((group.stick_id, why.clone()))
+        }));
         let probes = Vec::from_iter(groups().filter_map(Probe::of));
         let (mut unreachable, started) = (HashSet::new(), Instant::now());
         for some in probes
@@ -53,7 +72,11 @@ impl Receivers {
             let sockets = Vec::from_iter(some.iter().map(|it| it.start(generation)));
             let deadline = Instant::now() + PROBE_TIMEOUT;
             for (probe, socket) in some.iter().zip(sockets) {
-                if socket.is_some_and(|it| probe.connects(&it, deadline)) {
+                if let Err(Fault::Source(source, _)) = socket {
+                    let why = format!("this host cannot connect from {source} (bind_source)");
+                    untested.insert(probe.group.stick_id, why);
+                }
+                if socket.is_ok_and(|it| probe.connects(&it, deadline)) {
                     probe.group.note_success(probe.target, now);
                 } else {
                     unreachable.insert(probe.group.stick_id);
@@ -62,9 +85,6 @@ impl Receivers {
         }
         let working = groups().filter(|it| !unreachable.contains(&it.stick_id));
         let working = BTreeSet::from_iter(working.map(|it| it.service));
-        for group in groups().filter(|it| !working.contains(&it.service)) {
-            unreachable.remove(&group.stick_id);
-        }
         let (hanging_up, others): (Vec<_>, Vec<_>) = groups()
             .filter(|it| it.status() == Status::Up)
             .partition(|it| it.hanging_up(now).next().is_some());
@@ -74,19 +94,25 @@ impl Receivers {
             .filter(|it| answering.contains(&it.service));
         Receivers {
             unreachable,
+            working,
+            untested,
             hanging_up: hanging_up.map(|it| it.stick_id).collect(),
         }
     }
 
-    /// Returns why the group may get no clients, or `None` if it may.
+    /// Returns why the group may get no clients in a rebalance, or `None` if it may. A failed test
+    /// connect does not count if no server of the service works, since a move then harms nobody.
     pub fn obstacle(&self, group: &Group, now: Millis) -> Option<String> {
         let fails_udp = || group.failed_targets().any(|(port, ..)| port.is_udp());
         let why = if group.status() != Status::Up {
             return Some(group.reason());
-        } else if self.unreachable.contains(&group.stick_id) {
-            "its server accepts no connection"
+        } else if self.unreachable.contains(&group.stick_id)
+            && self.working.contains(&group.service)
+        {
+            return self.why_untested(group).or(Some(UNREACHABLE.to_owned()));
         } else if !group.passes_here() {
-            "it has not passed its latest health check"
+            let failed = "it has not passed its latest health check";
+            return self.why_untested(group).or(Some(failed.to_owned()));
         } else if group.fails_clients(now)
             || self.hanging_up.contains(&group.stick_id)
             || (!group.settings.has_deciding_check() && fails_udp())
@@ -96,6 +122,21 @@ impl Receivers {
             return None;
         };
         Some(why.to_owned())
+    }
+
+    /// Returns why this node cannot be sure that the group serves clients now. Besides an
+    /// [`obstacle`](Receivers::obstacle), that is any test that has failed or cannot run here.
+    pub fn doubt(&self, group: &Group, now: Millis) -> Option<String> {
+        let is_unreachable = self.unreachable.contains(&group.stick_id);
+        self.obstacle(group, now)
+            .or_else(|| self.why_untested(group))
+            .or_else(|| is_unreachable.then(|| UNREACHABLE.to_owned()))
+    }
+
+    /// Returns why this host cannot test the group's server, with advice. Returns `None` if it can.
+    pub fn why_untested(&self, group: &Group) -> Option<String> {
+        let why = self.untested.get(&group.stick_id)?;
+        Some(format!("{why}; run the command on another proxy"))
     }
 }
 
@@ -119,14 +160,15 @@ impl Probe<'_> {
     }
 
     /// Starts the connect. The handshake ends with a reset, so the server's program does not see it.
-    fn start(&self, generation: &Generation) -> Option<OwnedFd> {
-        let sources = &generation.service(self.group.service)?.sources;
+    fn start(&self, generation: &Generation) -> Result<OwnedFd, Fault> {
+        let service = generation.service(self.group.service);
+        let sources = &service.ok_or(Fault::Local(Errno::NOENT))?.sources;
         let started = sources.connect(self.address, 0, |it| {
             connector::start(self.address, it.map(Source::Own), true, false)
         });
-        let (Started::Connected(socket) | Started::Pending(socket)) = started.ok()?;
-        sockopt::set_socket_linger(&socket, Some(Duration::ZERO)).ok()?;
-        Some(socket)
+        let (Started::Connected(socket) | Started::Pending(socket)) = started?;
+        sockopt::set_socket_linger(&socket, Some(Duration::ZERO)).map_err(Fault::Local)?;
+        Ok(socket)
     }
 
     fn connects(&self, socket: &OwnedFd, deadline: Instant) -> bool {

@@ -1,0 +1,158 @@
+//! Carries out `tcpffee drain --unless-last`, which drains groups only if other groups can take their
+//! new clients.
+//!
+//! The test and the drain are one order, and the supervisor carries out one order at a time. So two
+//! such commands on one node cannot each count on the group that the other one drains.
+
+use std::collections::{BTreeSet, HashSet};
+
+use serde_json::json;
+
+use super::Supervisor;
+use super::orders::Report;
+use super::receivers::Receivers;
+use crate::control::Reply;
+use crate::control::chosen_groups::ChosenGroups;
+use crate::control::order::DrainedGroup;
+use crate::groups::{Group, Groups, Status, StickId};
+use crate::util::clock::Millis;
+use crate::util::event_log::EventKind;
+use crate::util::joined;
+use crate::util::node_hosts::with_hosts;
+
+impl Supervisor {
+    /// Drains all `chosen` groups, or none. `command` is the command line, for the list of events.
+    pub(super) fn drain_unless_last(
+        &mut self,
+        (chosen, keep): (&ChosenGroups, bool),
+        command: &str,
+        reply: Reply,
+    ) {
+        self.follow_verdicts();
+        let generation = self.proxy.in_force();
+        let drained = match chosen.find(&generation.groups) {
+            Ok(groups) => groups,
+            Err(error) => return reply.failed(error, Vec::new()),
+        };
+        // A group that is not Up has no new clients to lose, so a repeated command succeeds.
+        let serving = Vec::from_iter(
+            drained
+                .iter()
+                .copied()
+                .filter(|it| it.status() == Status::Up),
+        );
+        let services = serving.iter().map(|it| it.service).collect();
+        let substitutes = Substitutes {
+            groups: &generation.groups,
+            drained: drained.iter().map(|it| it.stick_id).collect(),
+            receivers: Receivers::probe(
+                &generation,
+                &self.health.view(),
+                &services,
+                self.clock.now(),
+            ),
+            now: self.clock.now(),
+        };
+        if let Some(Report { text, lines }) = substitutes.refusal(&serving) {
+            return reply.failed(text, lines);
+        }
+        let reports = self.change_groups(|manager, process, wait_for_cluster| {
+            manager.set_statuses(
+                process,
+                &drained,
+                (Status::Draining, keep),
+                wait_for_cluster,
+            )
+        });
+        let reports = match reports {
+            Ok(reports) => reports,
+            Err(error) => return reply.failed(error, Vec::new()),
+        };
+        let mut results = Vec::new();
+        for (group, Report { text, lines }) in drained.iter().zip(reports) {
+            let event = format!("{command}: {text}");
+            self.event_log.note(EventKind::Operator, false, event);
+            results.push(DrainedGroup {
+                handle: group.settings.handle(),
+                stick_id: group.stick_id.0,
+                text: with_hosts(text),
+                lines: lines.into_iter().map(with_hosts).collect(),
+            });
+        }
+        reply.data(json!(results));
+    }
+}
+
+/// Decides which groups can take the new clients of the groups that the command drains.
+struct Substitutes<'g> {
+    groups: &'g Groups,
+    drained: HashSet<StickId>,
+    receivers: Receivers,
+    now: Millis,
+}
+
+impl Substitutes<'_> {
+    /// Returns the reply that refuses the command if one of the `serving` groups has no substitute. The
+    /// reply explains one such group in each service.
+    fn refusal(&self, serving: &[&Group]) -> Option<Report> {
+        let (mut services, mut lines) = (BTreeSet::new(), Vec::new());
+        for group in serving {
+            let service = group.settings.service.title();
+            if services.contains(&service) {
+                continue;
+            }
+            let others = self.groups.of_service(group.service);
+            let obstacles = others.filter(|it| it.id != group.id).map(|other| {
+                let why = self.obstacle(other, group)?;
+                Some(format!("  {} does not count: {why}", other.title()))
+            });
+            let Some(obstacles) = obstacles.collect::<Option<Vec<_>>>() else {
+                continue;
+            };
+            let rank = if obstacles.is_empty() { "only" } else { "last" };
+            lines.push(format!(
+                "{} is the {rank} group of {service}",
+                group.title()
+            ));
+            lines.extend(obstacles);
+            services.insert(service);
+        }
+        (!services.is_empty()).then(|| Report {
+            text: format!(
+                "nothing has changed, because new clients of {} could be left without a server",
+                joined(services)
+            ),
+            lines,
+        })
+    }
+
+    /// Returns why `other` cannot take the new clients of `group`, or `None` if it can.
+    fn obstacle(&self, other: &Group, group: &Group) -> Option<String> {
+        let why = if other.status() != Status::Up {
+            return Some(format!("it is {}: {}", other.status(), other.reason()));
+        } else if self.drained.contains(&other.stick_id) {
+            "this command would drain it too"
+        } else if let Some(why) = reservation_against(other, group) {
+            why
+        } else if !other.targets.covers(&group.targets) {
+            "it lacks some ports"
+        } else if !other.counters.slots.has_room() {
+            "max_connections is reached"
+        } else {
+            return self.receivers.doubt(other, self.now);
+        };
+        Some(why.to_owned())
+    }
+}
+
+/// Returns why the setting `clients` keeps some new clients of `group` away from `other`.
+fn reservation_against(other: &Group, group: &Group) -> Option<&'static str> {
+    let (other, group) = (&other.settings, &group.settings);
+    if other.is_reserved() {
+        let lists_all = group.clients.iter().all(|it| other.clients.contains(it));
+        (!group.is_reserved() || !lists_all).then_some("`clients` reserves it for other clients")
+    } else {
+        (group.is_reserved() && group.service.strict_clients)
+            .then_some("strict_clients keeps the clients away from it")
+    }
+}
