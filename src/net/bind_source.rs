@@ -250,7 +250,7 @@ pub(crate) fn bind_if_held(socket: impl AsFd, source: IpAddr) -> Result<(), Faul
 }
 
 /// Returns whether packets for `address` reach this host. Returns `true` if the kernel cannot be asked.
-fn is_held(address: IpAddr) -> bool {
+pub(crate) fn is_held(address: IpAddr) -> bool {
     // Look at the interfaces too, because the route look-up misses an address in a VRF.
     rtnetlink::has_local_route(address).unwrap_or(true)
         || sys::interface_addresses().map_or(true, |own| own.contains(&address))

@@ -14,6 +14,7 @@ use crate::config::ServiceId;
 use crate::groups::{Group, Status, StickId, Target};
 use crate::health::HealthView;
 use crate::net::address::Port;
+use crate::net::bind_source::is_held;
 use crate::net::fault::Fault;
 use crate::proxy::generation::Generation;
 use crate::proxy::sockets::connector::{self, Progress, Source, Started};
@@ -163,8 +164,10 @@ impl Probe<'_> {
     fn start(&self, generation: &Generation) -> Result<OwnedFd, Fault> {
         let service = generation.service(self.group.service);
         let sources = &service.ok_or(Fault::Local(Errno::NOENT))?.sources;
-        let started = sources.connect(self.address, 0, |it| {
-            connector::start(self.address, it.map(Source::Own), true, false)
+        let started = sources.connect(self.address, 0, |source| match source {
+            // With `ip_nonlocal_bind`, the bind would succeed, and the server would get the blame.
+            Some(source) if !is_held(source) => Err(Fault::Source(source, Errno::ADDRNOTAVAIL)),
+            source => connector::start(self.address, source.map(Source::Own), true, false),
         });
         let (Started::Connected(socket) | Started::Pending(socket)) = started?;
         sockopt::set_socket_linger(&socket, Some(Duration::ZERO)).map_err(Fault::Local)?;
