@@ -5,6 +5,7 @@ mod dry_run;
 mod explain;
 mod names;
 mod status;
+mod stranded;
 
 use crate::support::Proxy;
 

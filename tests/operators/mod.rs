@@ -9,6 +9,8 @@ mod history;
 mod import;
 mod moves;
 mod rebalance;
+mod rebalance_chosen;
+mod unless_last;
 
 use std::net::TcpStream;
 

@@ -1,0 +1,141 @@
+//! Known clients stay at a dead server that is drained, or has no check. `status`, the log and `explain`
+//! name the command that moves them.
+
+use super::expect;
+use crate::layouts::{PORT, Site, greet};
+use crate::services::Scene;
+use crate::support::cluster::network;
+use crate::support::{Proxy, client, eventually};
+
+const TWO: &str = "expiration = '5m'\nports = 5280\nconnect_timeout = 1\ngroups.a.portmap = '$a'\ngroups.b.portmap = '$b'\n";
+const CHECK: &str = "groups.a.healthchecks = [{ interval = 0.2, timeout = 0.2 }]\n";
+
+/// Starts a proxy whose client 0 belongs to the group "a".
+fn with_known_client(file: &str) -> Scene {
+    let scene = Scene::start(file);
+    scene.command(&format!("sticks move {} a", scene.block.client(0)));
+    scene
+}
+
+/// Stops the server "a", and lets client 0 connect.
+fn lose_server(scene: &mut Scene) {
+    scene.stop_server("a");
+    let _ = client::ask(scene.block.client(0), scene.block.listener(5280));
+}
+
+/// Returns the lines of `status` and of the log about the refused connect.
+fn warnings(proxy: &Proxy) -> [String; 2] {
+    let logged = proxy
+        .log
+        .wait("a refusal", |it| it.contains("does not answer at"));
+    let status = proxy.subcommand(&["status"]).text;
+    let shown = status.lines().find(|it| it.contains("refuses the clients"));
+    [shown.expect(&status).to_owned(), logged]
+}
+
+#[track_caller]
+fn assert_advice(proxy: &Proxy, client: &str, group: &str, why: &str) {
+    let command = format!("disable {group} --keep`");
+    for line in warnings(proxy) {
+        for part in ["known clients stay", why, &command] {
+            assert!(line.contains(part), "{part:?} is not in {line:?}");
+        }
+    }
+    expect(proxy, &format!("explain {client}"), 0, &[&command]);
+}
+
+#[track_caller]
+fn assert_no_advice(scene: &Scene) {
+    for line in warnings(&scene.proxy) {
+        assert!(
+            !line.contains("stay") && !line.contains("disable"),
+            "{line}"
+        );
+    }
+}
+
+#[test]
+fn the_advice_moves_stranded_clients_and_outlasts_a_reload() {
+    let in_file = format!("{CHECK}groups.a.drain = true");
+    for (lines, order, why) in [
+        (CHECK, Some("drain a --keep"), "is drained"),
+        (&in_file, None, "is drained"),
+        ("", None, "no health check"),
+    ] {
+        let mut scene = with_known_client(&format!("{TWO}{lines}"));
+        if let Some(order) = order {
+            scene.command(order);
+        }
+        lose_server(&mut scene);
+        assert_advice(&scene.proxy, &scene.block.client(0).to_string(), "a", why);
+        scene.command("disable a --keep");
+        assert!(!scene.warnings().contains("known clients stay"));
+        scene.command("reload");
+        assert_eq!(scene.ask(0, 5280), "b");
+    }
+}
+
+#[test]
+fn there_is_no_advice_if_no_other_group_of_the_service_is_up() {
+    let other_service = "services.other = { ports = 5281, servers = ['$c'] }";
+    let mut scene = with_known_client(&format!("{TWO}groups.b.drain = true\n{other_service}"));
+    lose_server(&mut scene);
+    assert_no_advice(&scene);
+}
+
+#[test]
+fn there_is_no_advice_if_a_check_will_move_the_clients() {
+    let slow_check = "groups.a.healthchecks = [{ interval = 1, fall = 1000 }]";
+    let mut scene = with_known_client(&format!("{TWO}{slow_check}"));
+    lose_server(&mut scene);
+    assert_no_advice(&scene);
+}
+
+#[test]
+fn there_is_no_advice_if_only_a_new_client_has_tried_the_server() {
+    let mut scene = Scene::start(&format!("{TWO}groups.b.backup = true"));
+    scene.stop_server("a");
+    assert_eq!(scene.ask(0, 5280), "b");
+    assert_no_advice(&scene);
+}
+
+#[test]
+#[ignore = "needs root"]
+fn in_a_pair_the_node_that_resets_the_clients_gives_the_advice() {
+    for (check, why) in [
+        (
+            "healthchecks = [{ interval = 1, timeout = 1 }]",
+            "is drained",
+        ),
+        ("", "no health check"),
+    ] {
+        let mut site = Site::new(&[1, 2]);
+        let [mut dying, _other] = [0, 1].map(|it| site.server(it, &[PORT], greet));
+        site.start(&format!(
+            "ports = 5290\nconnect_timeout = 1\ngroups.0.portmap = '$0'\ngroups.1.portmap = '$1'\n{check}"
+        ));
+        site.import(0..1, 0, 200);
+        site.wait_sticks(1);
+        // The orders go to node 2, but the client uses node 1.
+        if !check.is_empty() {
+            site.expect("drain 0 --keep", &[]);
+            site.wait_statuses(&["Draining", "Up"]);
+        }
+        dying.stop_listening();
+        eventually("the check, if any, has failed", || {
+            check.is_empty()
+                || site.page("groups")[0]["reason"]
+                    .to_string()
+                    .contains("health check")
+        });
+        assert_eq!(site.ask(0, PORT), "-");
+        let client = network::client(0).to_string();
+        let node = site.cluster.node(1).process();
+        assert_advice(node, &client, "0", why);
+        site.expect("disable 0 --keep", &[]);
+        site.expect("reload", &[]);
+        site.command("reload");
+        site.wait_statuses(&["Disabled", "Up"]);
+        assert_eq!(site.ask(0, PORT), "1");
+    }
+}

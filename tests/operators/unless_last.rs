@@ -1,0 +1,366 @@
+//! `tcpffee drain --unless-last`.
+
+use std::io::{BufRead, BufReader, Write};
+use std::os::unix::net::UnixListener;
+use std::thread;
+
+use serde_json::{Value, json};
+use tcpffee::control::pid_file::PidFile;
+use tcpffee::control::socket_path;
+
+use super::{expect, words};
+use crate::layouts::{PORT, Site, greet, in_both_layouts};
+use crate::services::Scene;
+use crate::support::cluster::network;
+use crate::support::proxy::{self, ProxyFiles};
+use crate::support::real::wait_check;
+use crate::support::{eventually, netns};
+
+/// The keys of a check that runs often, and that keeps its group Up long after the server has stopped.
+const SLOW_TO_FALL: &str = "interval = 0.2, timeout = 0.2, fall = 1000";
+
+/// Returns a file whose service "web" has the group "a", and these further lines.
+fn web(lines: &str) -> String {
+    format!(
+        "expiration = '5m'\n[services.web]\nports = [5280, 5281]\ngroups.a.portmap = '$a'\n{lines}\n"
+    )
+}
+
+#[track_caller]
+fn run(scene: &Scene, line: &str, code: i32, parts: &[&str]) {
+    expect(&scene.proxy.subcommand(&words(line)), code, parts);
+}
+
+fn drained(scene: &Scene) -> usize {
+    let groups = scene.list("groups");
+    groups.iter().filter(|it| it["status"] != "Up").count()
+}
+
+/// Requires that "a" is not drained, for this reason.
+#[track_caller]
+fn refuses(scene: &Scene, why: &str) {
+    let parts = ["nothing has changed", "service web", why];
+    run(scene, "drain a --keep --unless-last", 1, &parts);
+    assert_eq!(scene.of_group("a", "status"), "Up");
+}
+
+#[track_caller]
+fn drains(scene: &Scene) {
+    eventually("the other group counts", || {
+        scene.proxy.subcommand(&words("drain a --unless-last")).code == 0
+    });
+    assert_eq!(scene.of_group("a", "status"), "Draining");
+}
+
+#[test]
+fn one_of_two_groups_is_drained_and_the_last_one_only_without_the_option() {
+    let mut scene = Scene::start(&web("groups.b.portmap = '$b'"));
+    let parts = [
+        "web/b: Up -> Draining",
+        "through reloads",
+        "group b is empty",
+    ];
+    run(&scene, "drain b --keep --unless-last --wait", 0, &parts);
+    scene.reload(&web("groups.b.portmap = '$b'"));
+    refuses(&scene, "web/b does not count: it is Draining: drained by");
+    run(&scene, "drain a --unless-last --wait", 1, &["last group"]);
+    assert_eq!(scene.ask(0, 5280), "a");
+    run(&scene, "drain a", 0, &["no group takes new clients"]);
+    // A repeated command succeeds, even if no group is Up any more.
+    run(
+        &scene,
+        "drain b --keep --unless-last",
+        0,
+        &["nothing has changed"],
+    );
+    run(&scene, "drain x --unless-last", 1, &["there is no group"]);
+}
+
+#[test]
+fn the_refusal_says_why_each_other_group_does_not_count() {
+    let scene = Scene::start(&web("groups.off = { portmap = '$b', disabled = true }\n\
+         groups.narrow.portmap = { 5280 = '$b:5280' }\n\
+         groups.reserved = { portmap = '$c', clients = ['192.0.2.0/24'] }\n\
+         [services.other]\nports = 5282\nservers = ['$b']"));
+    for why in [
+        "web/off does not count: it is Disabled: disabled = true",
+        "web/narrow does not count: it lacks some ports",
+        "web/reserved does not count: `clients` reserves it",
+    ] {
+        refuses(&scene, why);
+    }
+    // The ports and the clients of these two groups do not restrict "a".
+    run(&scene, "drain narrow --unless-last", 0, &["Up -> Draining"]);
+    run(
+        &scene,
+        "drain reserved --unless-last",
+        0,
+        &["Up -> Draining"],
+    );
+}
+
+#[test]
+fn a_backup_counts() {
+    let scene = Scene::start(&web("groups.b = { portmap = '$b', backup = true }"));
+    run(&scene, "drain a --unless-last", 0, &["Up -> Draining"]);
+    assert_eq!(scene.ask(0, 5280), "b");
+}
+
+#[test]
+fn with_strict_clients_only_a_group_for_the_same_clients_counts() {
+    let scene = Scene::start(&web(
+        "strict_clients = true\ngroups.a.clients = ['192.0.2.0/24']\ngroups.b.portmap = '$b'\n\
+         groups.c = { portmap = '$c', clients = ['192.0.2.0/24'] }",
+    ));
+    run(&scene, "drain c --unless-last", 0, &["Up -> Draining"]);
+    refuses(&scene, "web/b does not count: strict_clients");
+}
+
+#[test]
+fn a_server_that_is_up_but_has_failed_its_latest_check_does_not_count() {
+    let mut scene = Scene::start(&web(&format!(
+        "groups.b = {{ portmap = '$b', healthchecks = [{{ port = 5280, {SLOW_TO_FALL} }}] }}"
+    )));
+    wait_check(&scene.proxy, |it| it["last_result"] == "passed");
+    scene.stop_server("b");
+    wait_check(&scene.proxy, |it| it["last_result"] == "failed");
+    assert_eq!(scene.of_group("b", "status"), "Up");
+    refuses(&scene, "it has not passed its latest health check");
+    scene.start_server("b");
+    drains(&scene);
+}
+
+#[test]
+fn a_dead_server_without_a_check_does_not_count() {
+    let mut scene = Scene::start(&web("groups.b.portmap = '$b'"));
+    for server in ["b", "a"] {
+        scene.stop_server(server);
+        refuses(
+            &scene,
+            "web/b does not count: its server accepts no connection",
+        );
+    }
+    scene.start_server("b");
+    drains(&scene);
+}
+
+#[test]
+fn a_full_group_does_not_count() {
+    let scene = Scene::start(&web("groups.b = { portmap = '$b', max_connections = 1 }"));
+    scene.command(&format!("sticks move web@{} b", scene.block.client(0)));
+    let (_, open) = scene.open(0, 5280, b"");
+    refuses(&scene, "web/b does not count: max_connections is reached");
+    scene.close(open);
+    drains(&scene);
+}
+
+#[test]
+fn all_groups_of_a_host_are_drained_or_none() {
+    let file = |servers: &str| {
+        web(&format!(
+            "groups.b.portmap = '$b'\n[services.desk]\nports = 5282\nservers = {servers}"
+        ))
+    };
+    let mut scene = Scene::start(&file("['$a:5280', '$a:5281']"));
+    let line = format!(
+        "drain --host {} --keep --unless-last",
+        scene.block.backend(0)
+    );
+    let parts = ["clients of service desk could", "would drain it too"];
+    run(&scene, &line, 1, &parts);
+    assert_eq!(drained(&scene), 0);
+
+    scene.reload(&file("['$a:5280', '$a:5281', '$c']"));
+    let in_the_way = format!(
+        "{}.groups.new",
+        scene.proxy.state().stick_table_path().display()
+    );
+    eventually("the reload is saved", || {
+        std::fs::create_dir(&in_the_way).is_ok()
+    });
+    run(
+        &scene,
+        &line,
+        1,
+        &["cannot be saved, and nothing has changed"],
+    );
+    std::fs::remove_dir(&in_the_way).unwrap();
+    scene.command("reload");
+    assert_eq!(drained(&scene), 0);
+
+    let parts = [
+        "web/a: Up -> Draining",
+        ":5281: Up -> Draining",
+        "group web/a is empty",
+    ];
+    run(&scene, &format!("{line} --wait"), 0, &parts);
+    run(&scene, &line, 0, &["nothing has changed"]);
+    scene.command("reload");
+    assert_eq!(drained(&scene), 3);
+    run(
+        &scene,
+        "drain --host 192.0.2.1 --unless-last",
+        1,
+        &["no group has a target"],
+    );
+}
+
+#[test]
+fn of_two_commands_at_once_only_one_drains() {
+    let scene = Scene::start(&web("groups.b.portmap = '$b'"));
+    let state = scene.proxy.state();
+    for _ in 0..5 {
+        let mut codes = thread::scope(|scope| {
+            let drain =
+                |group| move || proxy::subcommand(state, &["drain", group, "--unless-last"]);
+            let commands = ["a", "b"].map(|group| scope.spawn(drain(group)));
+            commands.map(|it| it.join().unwrap().code)
+        });
+        codes.sort_unstable();
+        assert_eq!((codes, drained(&scene)), ([0, 1], 1));
+        scene.command("reload");
+    }
+}
+
+#[test]
+#[ignore = "needs root"]
+fn ip_nonlocal_bind_does_not_hide_that_a_node_cannot_test_the_servers() {
+    netns::in_new_namespace(|| {
+        netns::sysctl("net.ipv4.ip_nonlocal_bind", "1");
+        a_node_that_cannot_test_the_servers_advises_another_proxy();
+    });
+}
+
+#[test]
+fn a_node_that_cannot_test_the_servers_advises_another_proxy() {
+    const ADVICE: &str = "run the command on another proxy";
+    let check = format!("healthchecks = [{{ {SLOW_TO_FALL} }}]");
+    for (check, why) in [
+        ("", "cannot connect from 192.0.2.1"),
+        (&*check, "does not hold 192.0.2.1"),
+    ] {
+        let file = web(&format!("groups.b.portmap = '$b'\n{check}"));
+        let mut scene = Scene::start(&format!(
+            "freebind = true\nbind_source = '192.0.2.1'\n{file}"
+        ));
+        eventually("the node has tried its checks", || {
+            let answer = scene.proxy.subcommand(&words("sticks rebalance --group a"));
+            answer.code == 1
+        });
+        refuses(&scene, why);
+        refuses(&scene, ADVICE);
+        run(
+            &scene,
+            "sticks rebalance --group a",
+            1,
+            &["no client has moved", why, ADVICE],
+        );
+        if !check.is_empty() {
+            let report = scene.command("sticks rebalance");
+            assert!(
+                report.contains(ADVICE) && !report.contains("has not passed"),
+                "{report}"
+            );
+        }
+        scene.reload(&file);
+        drains(&scene);
+        run(&scene, "sticks rebalance --group a", 0, &[]);
+    }
+}
+
+/// The stand-in for 0.6.0 obeys the orders that 0.6.0 has, whatever their fields are.
+#[test]
+fn an_older_process_refuses_the_options_of_drain_and_rebalance() {
+    let state = ProxyFiles::new();
+    let _pid_file = PidFile::acquire(&state.pid_path()).unwrap();
+    let listener = UnixListener::bind(socket_path(&state.pid_path())).unwrap();
+    thread::spawn(move || {
+        for stream in listener.incoming().map(Result::unwrap) {
+            let line = BufReader::new(&stream).lines().next().unwrap().unwrap();
+            let command = serde_json::from_str::<Value>(&line).unwrap()["command"].take();
+            let answer = if command["drain"].is_object()
+                || command["sticks_rebalance"]["start"].is_object()
+            {
+                json!({ "kind": "done", "text": "obeyed" })
+            } else {
+                json!({ "kind": "failed", "text": "no such request: unknown variant", "exit": 1 })
+            };
+            writeln!(&stream, "{answer}").unwrap();
+        }
+    });
+    for (line, option) in [
+        ("drain a --unless-last", "drain --unless-last"),
+        (
+            "drain --host 192.0.2.1 --unless-last",
+            "drain --unless-last",
+        ),
+        ("sticks rebalance --group a", "sticks rebalance --group"),
+        (
+            "sticks rebalance --host 192.0.2.1",
+            "sticks rebalance --host",
+        ),
+    ] {
+        let parts = [
+            "nothing has changed",
+            &format!("an older version without `{option}`"),
+        ];
+        expect(&proxy::subcommand(&state, &words(line)), 1, &parts);
+    }
+    for line in ["drain a", "sticks rebalance"] {
+        expect(&proxy::subcommand(&state, &words(line)), 0, &["obeyed"]);
+    }
+}
+
+in_both_layouts! {
+    every_proxy_respects_the_drain_of_a_host,
+}
+
+fn every_proxy_respects_the_drain_of_a_host(mut site: Site) {
+    let _servers = [0, 1].map(|it| site.server(it, &[PORT], greet));
+    site.start(
+        "ports = 5290\ngroups.0.portmap = '$0'\ngroups.1.portmap = '$0'\ngroups.2.portmap = '$1'",
+    );
+    site.wait_statuses(&["Up"; 3]);
+    let line = format!("drain --host {} --keep --unless-last", network::server(0));
+    site.expect(
+        &line,
+        &["group 0: Up -> Draining", "group 1: Up -> Draining"],
+    );
+    site.wait_statuses(&["Draining", "Draining", "Up"]);
+    let last = site
+        .cluster
+        .node(1)
+        .subcommand(&words("drain 2 --unless-last"));
+    expect(&last, 1, &["group 2 is the last group"]);
+    expect(&site.cluster.node(1).subcommand(&words(&line)), 0, &[]);
+    assert_eq!(site.ask(0, PORT), "1");
+}
+
+#[test]
+#[ignore = "needs root"]
+fn in_a_pair_only_the_holder_of_the_source_address_drains() {
+    let mut site = Site::new(&[1, 2]);
+    let _servers = [0, 1].map(|it| site.server(it, &[PORT], greet));
+    site.cluster
+        .network
+        .node(1)
+        .ip("address add 10.77.0.50 dev eth0");
+    site.start(
+        "ports = 5290\ngroups.0.portmap = '$0'\ngroups.1.portmap = '$1'\nfreebind = true\n\
+         bind_source = '10.77.0.50'\nhealthchecks = [{ interval = 1, timeout = 1 }]",
+    );
+    let run = |node, line| site.cluster.node(node).subcommand(&words(line));
+    expect(&run(1, "enable 1 --wait"), 0, &[]);
+    site.wait_statuses(&["Up"; 2]);
+    let parts = ["nothing has changed", "does not hold", "another proxy"];
+    expect(&run(2, "drain 0 --keep --unless-last"), 1, &parts);
+    expect(
+        &run(1, "drain 0 --keep --unless-last"),
+        0,
+        &["Up -> Draining"],
+    );
+    site.wait_statuses(&["Draining", "Up"]);
+    expect(&run(2, "sticks rebalance --group 0"), 1, &parts[1..]);
+    expect(&run(2, "sticks rebalance"), 0, &parts[1..]);
+    expect(&run(1, "sticks rebalance --group 0"), 0, &[]);
+}
