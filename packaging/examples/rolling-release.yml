@@ -1,6 +1,6 @@
-# An Ansible play that restarts the servers behind tcpffee one at a time, while the others serve all
-# clients. A broken release stops the play at the first server, which stays out. Mend the release,
-# and run the play again.
+# An Ansible play that restarts the servers behind tcpffee one at a time, while the others serve all clients.
+# The play stops at a service's last working server, which stays in. A broken release stops the play at the
+# first server, which stays out. Mend the release, and run the play again.
 #
 #   ansible-playbook -i inventory rolling-release.yml -e release_unit=myapp
 #
@@ -10,7 +10,6 @@
 #   [proxies]
 #   10.77.0.1
 #   [servers]
-#   10.77.0.100
 #   birch.example.com release_address=10.77.0.101
 #
 #   variable                 default         meaning
@@ -28,37 +27,40 @@
   hosts: servers
   gather_facts: false
   any_errors_fatal: true
-  vars:
-    pattern: '\[?{{ release_address | default(inventory_hostname) | regex_escape }}\]?:\d+$'
-    targets: "{{ (status.stdout | from_json).groups | subelements('targets') }}"
-    own_groups: >-
-      {{ (targets | selectattr('1.target', 'match', pattern) | list
-      + targets | selectattr('1.address', 'match', pattern) | list) | map('first') | list }}
+  vars: &common
+    proxy: "{{ groups.proxies[0] }}"
+    server_address: "{{ release_address | default(inventory_hostname) }}"
+    pattern: '"\[?{{ server_address | regex_escape }}\]?:\d+"'
+    all_groups: "{{ (read.results[0].stdout | from_json).groups }}"
+    own_groups: "{{ all_groups | zip(all_groups | map(attribute='targets') | map('to_json')) | selectattr(1, 'search', pattern) | map('first') | list }}"
+    everybody: "{{ (read.results[1].stdout | default('{}', true) | from_json).services | default([]) | map(attribute='service') | list }}"
+    drain: tcpffee drain --host {{ server_address | quote }} --keep --unless-last
+    rebalance: tcpffee sticks rebalance --host {{ server_address | quote }} --idle {{ release_idle_seconds | default(10) }}
   tasks:
-    - name: Read the status
-      ansible.builtin.command: tcpffee status --json
-      delegate_to: "{{ groups.proxies[0] }}"
+    - name: Read the status, and the services with key = "everybody"
+      ansible.builtin.command: tcpffee {{ item }} --json
+      loop: [status, explain '*']
+      delegate_to: "{{ proxy }}"
       become: true
       run_once: true # noqa: run-once[task]
       check_mode: false
-      register: status
+      register: read
       changed_when: false
-      failed_when: not status.stdout # an unhealthy node exits with 1, but prints its status
+      failed_when: not read.stdout and 'no key of a service' not in read.stderr # an unhealthy node prints its status too
 
-    - name: Require a unit, a group and a health check
+    - name: Refuse a server that the play cannot release safely
       ansible.builtin.assert:
         that:
-          - release_unit is defined
-          - own_groups | length > 0
+          - release_unit is defined and own_groups | length > 0
           - own_groups | map(attribute='healthchecks') | map('rejectattr', 'fall_action', 'eq', 'Up') | map('list') is all
+          - own_groups | map(attribute='service', default='') | intersect(everybody | map('default', '', true) | list) | length == 0
         fail_msg: >-
-          Set release_unit. tcpffee must have a group at {{ release_address | default(inventory_hostname) }},
-          and each group there needs a health check whose fall_action is not "Up".
+          Set release_unit. tcpffee must have a group at {{ server_address }}. Each group there needs a health check whose
+          fall_action is not "Up". Release the servers of a service with key = "everybody" by hand.
         quiet: true
 
     - name: Find the servers that are out
-      ansible.builtin.group_by:
-        key: release_first
+      ansible.builtin.group_by: { key: release_first }
       when: own_groups | rejectattr('status', 'eq', 'Up') | list | length > 0
       changed_when: false
 
@@ -67,21 +69,17 @@
   serial: 1
   gather_facts: false
   become: true
-  vars:
-    proxy: "{{ groups.proxies[0] }}"
-    server: "--host {{ release_address | default(inventory_hostname) | quote }}"
-    rebalance: tcpffee sticks rebalance --idle {{ release_idle_seconds | default(10) }}
+  vars: *common
   tasks:
     - name: Send new clients to the other servers
-      ansible.builtin.command: tcpffee drain {{ server }} --keep
+      ansible.builtin.command: "{{ drain }}"
       delegate_to: "{{ proxy }}"
-      register: drain
-      changed_when: drain.stdout is search(' -> | stays ')
+      register: drained
+      changed_when: drained.stdout is search(' -> | stays ')
 
-    # Each attempt moves the clients that have become idle since the last one. After a failure the
-    # server still runs, and stays drained until the next run or `tcpffee enable`.
+    # Each attempt moves the newly idle clients. After a failure the server runs on, and stays drained until it is enabled.
     - name: Move idle clients until the server is empty
-      ansible.builtin.shell: "{{ rebalance }} && tcpffee drain {{ server }} --keep --wait --timeout 2"
+      ansible.builtin.shell: "{{ rebalance }} && {{ drain }} --wait --timeout 2"
       delegate_to: "{{ proxy }}"
       register: emptied
       until: emptied is succeeded
@@ -91,20 +89,22 @@
       ignore_errors: "{{ release_cut_clients | default(false) | bool }}"
 
     - name: Give the remaining clients another server when they reconnect
-      ansible.builtin.command: tcpffee disable {{ server }} --keep
+      ansible.builtin.command: tcpffee disable --host {{ server_address | quote }} --keep
       delegate_to: "{{ proxy }}"
       when: emptied is failed
       changed_when: true
 
     # Put the tasks of your release here. The old program must have ended after the last one.
     - name: Restart the server
-      ansible.builtin.systemd:
-        name: "{{ release_unit }}"
-        state: restarted
+      ansible.builtin.systemd: { name: "{{ release_unit }}", state: restarted }
 
+    # A discovered server may leave DNS while it restarts. tcpffee then removes its group until DNS lists it again.
     - name: Enable the server when it passes its checks
-      ansible.builtin.command: tcpffee enable {{ server }} --wait --timeout {{ release_start_seconds | default(120) }}
+      ansible.builtin.command: tcpffee enable --host {{ server_address | quote }} --wait --timeout {{ release_start_seconds | default(120) }}
       delegate_to: "{{ proxy }}"
+      register: enabled
+      until: enabled is skipped or 'gave up' in enabled.stderr or enabled.stdout.count(' is Up after ') >= own_groups | length
+      retries: "{{ release_start_seconds | default(120) | int // 5 + 1 }}" # 5 s apart
       changed_when: true
 
     - name: Give the server its share of the clients
