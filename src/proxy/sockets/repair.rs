@@ -470,20 +470,10 @@ impl TcpCopy {
         }
         let [receive_bytes, send_bytes] = self.buffer_bytes;
         let unread = attached.bytes(self.unread.1)?;
-        fill(
-            socket,
-            (RECEIVE_QUEUE, libc::SO_RCVBUFFORCE),
-            unread,
-            receive_bytes,
-        )?;
+        fill(socket, RECEIVE_QUEUE, unread, receive_bytes)?;
         set_option(socket, IPPROTO_TCP, libc::TCP_REPAIR_WINDOW, self.window)?;
         let unacknowledged = attached.bytes(self.unacknowledged.1)?;
-        fill(
-            socket,
-            (SEND_QUEUE, libc::SO_SNDBUFFORCE),
-            unacknowledged,
-            send_bytes,
-        )?;
+        fill(socket, SEND_QUEUE, unacknowledged, send_bytes)?;
         // Set the window clamp explicitly. Linux 6.1 raises it only when the receive buffer grows,
         // and the buffer may already be at its maximum.
         let clamp = self.window_clamp.unwrap_or((receive_bytes / 2) as c_int);
@@ -498,29 +488,70 @@ impl TcpCopy {
 
 /// Writes `bytes` into the receive or send queue of a socket in repair mode. Afterwards sets the
 /// size of that queue's buffer to `buffer_bytes`.
-fn fill(
-    socket: &OwnedFd,
-    (queue, size_option): (c_int, c_int),
-    mut bytes: &[u8],
-    buffer_bytes: usize,
-) -> io::Result<()> {
-    // Pass half the size, because the kernel doubles the value.
-    let set_size = |size: usize| {
-        set_int(
-            socket,
-            SOL_SOCKET,
-            size_option,
-            (size / 2).min(1 << 29) as c_int,
-        )
-    };
+fn fill(socket: &OwnedFd, queue: c_int, mut bytes: &[u8], buffer_bytes: usize) -> io::Result<()> {
     if !bytes.is_empty() {
-        set_size(buffer_bytes + 4 * bytes.len())?;
+        set_buffer_size(socket, queue, buffer_bytes + 4 * bytes.len())?;
         set_tcp(socket, libc::TCP_REPAIR_QUEUE, queue)?;
     }
     while !bytes.is_empty() {
         bytes = &bytes[send(socket, bytes, SendFlags::NOSIGNAL)?..];
     }
-    set_size(buffer_bytes)
+    set_buffer_size(socket, queue, buffer_bytes)
+}
+
+/// Sets the size of the buffer of a socket's receive or send queue.
+///
+/// The forcing options need the host's CAP_NET_ADMIN, which an unprivileged container lacks. There the
+/// plain options are used, which `net.core.rmem_max` and `net.core.wmem_max` limit.
+fn set_buffer_size(socket: &OwnedFd, queue: c_int, bytes: usize) -> io::Result<()> {
+    let set = |option, value| set_int(socket, SOL_SOCKET, option, value);
+    // Pass half the size, because the kernel doubles the value.
+    let half = (bytes / 2).min(1 << 29) as c_int;
+    let (forcing, plain) = match queue {
+        RECEIVE_QUEUE => (libc::SO_RCVBUFFORCE, libc::SO_RCVBUF),
+        _ => (libc::SO_SNDBUFFORCE, libc::SO_SNDBUF),
+    };
+    match set(forcing, half) {
+        Err(error) if error.raw_os_error() == Some(libc::EPERM) => set(plain, half)?,
+        result => return result,
+    }
+    // Raise the low-water mark for a moment. The kernel then grows an unlocked receive buffer up to the
+    // limit of `tcp_rmem`. A stalled download has more unread bytes than `rmem_max` usually allows.
+    if queue == RECEIVE_QUEUE && set(libc::SO_BUF_LOCK, 0).is_ok() {
+        set(libc::SO_RCVLOWAT, half)?;
+        set(libc::SO_RCVLOWAT, 1)?;
+    }
+    Ok(())
+}
+
+#[test]
+#[ignore = "needs root"]
+fn queues_are_restored_without_the_hosts_capability() {
+    use rustix::thread::{CapabilitySet, capabilities, set_capabilities};
+
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let stream = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+    stream.set_nonblocking(true).unwrap();
+    let socket = OwnedFd::from(stream);
+    set_tcp(&socket, libc::TCP_REPAIR, REPAIR_ON).unwrap();
+    let limits = std::fs::read_to_string("/proc/sys/net/ipv4/tcp_rmem").unwrap();
+    let largest_buffer: usize = limits.split_whitespace().nth(2).unwrap().parse().unwrap();
+    // With the kernel's defaults, this is more than `rmem_max` allows.
+    let unread = vec![7; largest_buffer / 3];
+    // Capabilities belong to a thread, so the other tests keep theirs.
+    let in_a_container = move || {
+        let mut sets = capabilities(None).unwrap();
+        sets.effective.remove(CapabilitySet::NET_ADMIN);
+        set_capabilities(None, sets).unwrap();
+        fill(&socket, RECEIVE_QUEUE, &unread, largest_buffer).unwrap();
+        let queued = rustix::io::ioctl_fionread(&socket).unwrap();
+        assert_eq!(queued as usize, unread.len());
+        let low_water: c_int = get_option(&socket, SOL_SOCKET, libc::SO_RCVLOWAT).unwrap();
+        assert_eq!(low_water, 1);
+        fill(&socket, SEND_QUEUE, &[7; 100_000], 200_000).unwrap();
+        assert_eq!(sys::unsent_bytes(socket.as_fd()).unwrap(), 100_000);
+    };
+    std::thread::spawn(in_a_container).join().unwrap();
 }
 
 #[test]
