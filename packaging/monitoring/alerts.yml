@@ -32,6 +32,15 @@ groups:
           summary: "{{ $labels.instance }} should not get the traffic"
           description: "/api/v1/ready on the instance gives the reasons."
 
+      - alert: TcpffeeVirtualIpUnheld
+        expr: tcpffee_virtual_ip_unheld == 1
+        for: 15s
+        labels:
+          severity: critical
+        annotations:
+          summary: "no node in the cluster of {{ $labels.instance }} holds {{ $labels.address }}"
+          description: "Clients of this address reach no proxy. Look at `journalctl -u keepalived` on each node."
+
       - alert: TcpffeeNoServer
         expr: tcpffee_service_groups == 0
         for: 15s

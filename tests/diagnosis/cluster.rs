@@ -100,11 +100,23 @@ fn status_names_the_holder_of_the_virtual_ip_and_warns_if_there_is_none() {
     );
     let ready = || http::get(([127, 0, 0, 1], 2340).into(), "/api/v1/ready").status;
     assert_eq!(cluster.node(1).host().run(ready), 200);
-    for (node, line) in [
-        (2, "does not hold 10.77.0.200; node 10.77.0.2 holds it"),
+    let gauges = |address: &str| {
+        let metrics = || http::get(([127, 0, 0, 1], 2340).into(), "/metrics").text();
+        let metrics = cluster.node(1).host().run(metrics);
+        ["held", "unheld"].map(|name| {
+            let series = format!("tcpffee_virtual_ip_{name}{{address=\"{address}\"}} ");
+            let value = metrics.lines().find_map(|it| it.strip_prefix(&series));
+            value.unwrap().to_owned()
+        })
+    };
+    assert_eq!(gauges("10.77.0.200"), ["0", "1"]);
+    assert_eq!(gauges("10.88.0.1"), ["0", "0"]);
+    for (node, line, held) in [
+        (2, "does not hold 10.77.0.200; node 10.77.0.2 holds it", "0"),
         (
             1,
             "this node holds 10.77.0.200; node 10.77.0.2 holds it too",
+            "1",
         ),
     ] {
         cluster
@@ -113,5 +125,6 @@ fn status_names_the_holder_of_the_virtual_ip_and_warns_if_there_is_none() {
             .ip("address add 10.77.0.200/24 dev eth0");
         eventually(line, || status().contains(line));
         assert!(!status().contains(WARNING));
+        assert_eq!(gauges("10.77.0.200"), [held, "0"]);
     }
 }

@@ -235,10 +235,10 @@ const HEAD: &str = "\
 3. **Each server, by a [health check](HEALTH_CHECKS.md).** Without checks, dead servers cause only a warning, never status 503.
 4. **The service.** Connect to it from outside, as a client does.
 5. **A pair's virtual IP.** [Node 1 should hold it](PAIR.md#move-the-address-back); check
-   `tcpffee status`, or `virtual_ips` in `/api/v1/`. Also check that keepalived runs on both nodes.
+   `tcpffee status`, `virtual_ips` in `/api/v1/`, or `tcpffee_virtual_ip_held`. Also check that keepalived runs on both nodes.
 
 With Prometheus, load `alerts.yml` from `/usr/share/doc/tcpffee/examples/` (in the source, `packaging/monitoring/`). Its rules cover
-servers, connections, limits, reloads, saved state and the cluster. The same folder has
+servers, connections, limits, reloads, saved state, the cluster and its virtual IPs. The same folder has
 `grafana-dashboard.json`.
 
 ## Scraping
@@ -295,6 +295,9 @@ fn the_documentation_lists_every_metric() {
         }
         if labels.contains("member") {
             labels.insert("host");
+        }
+        if family.name.starts_with("tcpffee_virtual_ip_") {
+            labels.insert("address");
         }
         let labels: Vec<String> = labels.iter().map(|label| format!("`{label}`")).collect();
         writeln!(

@@ -27,7 +27,7 @@ pub mod raft; // serves /api/v1/raft
 pub(crate) mod ready; // serves /api/v1/ready
 pub(super) mod services; // serves /api/v1/services
 pub mod stick_table; // serves /api/v1/stick_table
-mod virtual_ips; // finds the nodes that hold each virtual IP
+pub(super) mod virtual_ips; // finds the nodes that hold each virtual IP
 
 use std::path::PathBuf;
 use std::sync::atomic::AtomicBool;

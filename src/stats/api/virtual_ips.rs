@@ -31,6 +31,15 @@ pub(super) struct Holders {
     have_all_answered: bool,
 }
 
+/// A virtual IP, as the metrics show it.
+pub(in crate::stats) struct VirtualIpState {
+    pub address: String,
+    /// Whether this node holds the address.
+    pub is_held: bool,
+    /// Whether the health page warns that no node holds the address.
+    pub is_unheld: bool,
+}
+
 impl Statistics {
     pub(crate) fn take_peer_addresses_from(&self, recovery: Arc<Recovery>) {
         self.virtual_ips.locked().recovery = Some(recovery);
@@ -64,6 +73,16 @@ impl Statistics {
             }
         };
         addresses.into_iter().map(|&ip| (ip, holders(ip))).collect()
+    }
+
+    pub(in crate::stats) fn virtual_ip_states(&self) -> Vec<VirtualIpState> {
+        let warnings = BTreeMap::from_iter(self.watch_virtual_ips());
+        let state = |(ip, holders): (IpAddr, Holders)| VirtualIpState {
+            address: ip.to_string(),
+            is_held: holders.is_here,
+            is_unheld: warnings.contains_key(&ip),
+        };
+        self.virtual_ips().into_iter().map(state).collect()
     }
 
     /// Returns a warning for each virtual IP that no node has held for [`UNHELD_FOR`], although all

@@ -109,6 +109,8 @@ impl Snapshot {
             node::LOST_SESSIONS,
             proxy.map_or(&Default::default(), |it| &it.lasting().recovered),
         );
+        let virtual_ips = statistics.map(Statistics::virtual_ip_states);
+        text.write_one(node::VIRTUAL_IPS, &virtual_ips.unwrap_or_default());
         text.write_one(groups::SERVICES, &services);
         let failing = groups::failing(self, statistics);
         text.write_one(groups::FAILING, &failing);

@@ -7,6 +7,7 @@ use super::Snapshot;
 use super::format::{MAX_SERIES, Metric, Series, counter, gauge};
 use crate::proxy::lasting::Recovered;
 use crate::proxy::{OTHER_PORT, PortTraffic};
+use crate::stats::api::virtual_ips::VirtualIpState;
 use crate::util::event_log::Timestamp;
 
 pub const READY: &[Metric<bool>] = &[gauge(
@@ -273,3 +274,24 @@ pub(super) const LOST_SESSIONS: &[Metric<Recovered>] = &[counter(
         }
     },
 )];
+
+pub(super) const VIRTUAL_IPS: &[Metric<Vec<VirtualIpState>>] = &[
+    gauge(
+        "tcpffee_virtual_ip_held",
+        "Whether this node holds a virtual IP of its cluster.",
+        |ips, out| {
+            for ip in ips {
+                out.add(&[("address", &ip.address)], ip.is_held);
+            }
+        },
+    ),
+    gauge(
+        "tcpffee_virtual_ip_unheld",
+        "Whether no node has held a virtual IP for 10 s, although all proxies answer.",
+        |ips, out| {
+            for ip in ips {
+                out.add(&[("address", &ip.address)], ip.is_unheld);
+            }
+        },
+    ),
+];

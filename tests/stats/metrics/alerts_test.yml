@@ -416,3 +416,17 @@ tests:
             exp_annotations:
               summary: "25% of the connections to a end with group_full"
               description: "/api/v1/failures on the instance lists the clients, and `tcpffee explain CLIENT` gives advice."
+  - interval: 1m
+    input_series:
+      - series: 'tcpffee_virtual_ip_unheld{instance="a",address="10.77.0.200"}'
+        values: '1+0x20'
+      - series: 'tcpffee_virtual_ip_unheld{instance="a",address="10.77.0.201"}'
+        values: '0+0x20'
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: TcpffeeVirtualIpUnheld
+        exp_alerts:
+          - exp_labels: { severity: critical, instance: a, address: 10.77.0.200 }
+            exp_annotations:
+              summary: "no node in the cluster of a holds 10.77.0.200"
+              description: "Clients of this address reach no proxy. Look at `journalctl -u keepalived` on each node."

@@ -68,7 +68,11 @@ fn every_metric_of_the_dashboard_and_the_alerts_exists() {
     // Only a running proxy has series of services.
     let fleet = Fleet::new(1);
     let proxy = Proxy::start(&fleet.settings);
-    let mut samples = super::scrape(proxy.statistics()).samples;
+    let running = super::scrape(proxy.statistics());
+    // Only a cluster with a virtual IP has series of these metrics.
+    let families = running.families.iter().map(|family| &family.name);
+    let of_virtual_ips = Vec::from_iter(families.filter(|it| it.contains("_virtual_ip_")));
+    let mut samples = running.samples;
     samples.extend(Exposition::parse(&snapshot().to_text()).samples);
     let alerts = monitoring("alerts.yml");
     let expressions = alerts
@@ -80,6 +84,7 @@ fn every_metric_of_the_dashboard_and_the_alerts_exists() {
     assert!(named.len() > 40, "{named:?}");
     for name in named {
         let exists = samples.iter().any(|sample| sample.name == name);
+        let exists = exists || of_virtual_ips.iter().any(|it| *it == name);
         assert!(exists, "{name} is not a metric");
     }
 }
