@@ -2,6 +2,7 @@
 //! No page may cause an error on the console, violate its policy, or request anything from another
 //! host.
 
+mod behind_nginx; // below a path, with a password
 pub mod chromium; // drives the browser
 
 use std::io::Write;

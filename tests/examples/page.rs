@@ -26,6 +26,11 @@ pub const ELSEWHERE: &[(&str, &str, &str)] = &[
         "tcpffee drain 10.0.0.12 --keep --wait",
         "tests/config/man/examples.rs",
     ),
+    (
+        "docs/STATISTICS.md",
+        "location /lb/ {",
+        "tests/browser/behind_nginx.rs",
+    ),
     (EVACUATING, "# /etc/keepalived/keepalived.conf", EVACUATION),
     (
         "docs/TRANSPARENT.md",

@@ -6,7 +6,7 @@ mod health;
 mod https_checks;
 mod iperf3;
 mod migrating;
-mod nginx;
+pub(crate) mod nginx;
 mod postgres;
 mod proxy_protocol;
 mod redis;

@@ -38,16 +38,12 @@ impl Nginx {
         write_stream(&large, u64::from(number), large_bytes());
         let address = block.backend(number);
         let places = PORTS.map(|port| SocketAddr::new(address.into(), port));
-        let config = directory.path().join("nginx.conf");
-        fs::write(&config, configuration(&directory, &places)).unwrap();
-        let mut command = real::command(&real::find("nginx", "nginx"), User::Same);
-        command
-            .arg("-p")
-            .arg(directory.path())
-            .arg("-c")
-            .arg(&config);
+        let site = format!(
+            "root {}; location /put/ {{ dav_methods PUT; }}",
+            root.display()
+        );
         Nginx {
-            _server: Server::start(command, directory.path(), &places),
+            _server: serve(&directory, &places, &site),
             hash: real::sha256_of_file(&large),
             directory,
         }
@@ -59,7 +55,20 @@ impl Nginx {
     }
 }
 
-fn configuration(directory: &TempDir, places: &[SocketAddr]) -> String {
+/// Starts nginx with one `server` block, which listens at `places` and contains `site`.
+pub(crate) fn serve(directory: &TempDir, places: &[SocketAddr], site: &str) -> Server {
+    let config = directory.path().join("nginx.conf");
+    fs::write(&config, configuration(directory, places, site)).unwrap();
+    let mut command = real::command(&real::find("nginx", "nginx"), User::Same);
+    command
+        .arg("-p")
+        .arg(directory.path())
+        .arg("-c")
+        .arg(&config);
+    Server::start(command, directory.path(), places)
+}
+
+fn configuration(directory: &TempDir, places: &[SocketAddr], site: &str) -> String {
     let user = if real::is_root() { "user root;" } else { "" };
     let path = directory.path().display();
     let listen: String = places
@@ -84,8 +93,7 @@ fn configuration(directory: &TempDir, places: &[SocketAddr]) -> String {
             scgi_temp_path {path}/scgi;
             server {{
                 {listen}
-                root {path}/root;
-                location /put/ {{ dav_methods PUT; }}
+                {site}
             }}
         }}"
     )

@@ -20,7 +20,8 @@ function request(path) {
 
 async function fetchJson(path) {
   try {
-    const response = await fetch(new URL(path, document.baseURI), {
+    // Leave out any password in the page's address, because `fetch` refuses an address that has one.
+    const response = await fetch(new URL(path, location.origin + location.pathname), {
       cache: "no-store",
       credentials: "same-origin",
       redirect: "error",

@@ -12,7 +12,8 @@ dark.addEventListener("change", followTheme);
 followTheme();
 
 SwaggerUIBundle({
-  url: new URL("../../spec/v1/", document.baseURI).href,
+  // Leave out any password in the page's address, because `fetch` refuses an address that has one.
+  url: new URL("../../spec/v1/", location.origin + location.pathname).href,
   dom_id: "#explorer",
   presets: [SwaggerUIBundle.presets.apis],
   layout: "BaseLayout",
