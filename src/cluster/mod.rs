@@ -46,6 +46,7 @@ use arc_swap::ArcSwap;
 use tcpffee_raft::ids::{Index, NodeId};
 use tcpffee_raft::lease::LeaseReader;
 use tcpffee_raft::wire::hello::SharedSettings;
+use tcpffee_raft::wire::secrets::Secrets;
 
 use crate::config::{KeyType, NoQuorum, ProcessSettings};
 
@@ -95,6 +96,8 @@ pub struct Cluster {
     key_type: KeyType,
     /// The settings that must be equal on all nodes, taken from the current configuration.
     shared_settings: SharedSettings,
+    /// The content of `peer_secret_file` that the Raft groups use.
+    secrets: Secrets,
     node: Arc<Node>,
     own_table: OwnTable,
     link: Arc<GroupLink>,
@@ -234,6 +237,17 @@ impl Cluster {
         secrets(new).map(drop).map_err(|error| error.to_string())
     }
 
+    /// Returns a line for the report of a reload if `peer_secret_file` has other secrets than those in use.
+    pub(crate) fn changed_secrets(&self, config: &ProcessSettings) -> Option<&'static str> {
+        let new = secrets(config).ok().filter(|it| *it != self.secrets)?;
+        let is_kept = |key| new.keys().contains(key);
+        Some(if self.secrets.keys().iter().any(is_kept) {
+            "the secrets in peer_secret_file have changed"
+        } else {
+            "peer_secret_file: the secret is replaced, so all other nodes need the new secret at once"
+        })
+    }
+
     /// Applies a new configuration to the stick table and to both Raft groups.
     pub(crate) fn reload(&mut self, new: &ProcessSettings) {
         self.names.reload(new);
@@ -256,6 +270,7 @@ impl Cluster {
                 for member in members {
                     member.handle.set_secrets(secrets.clone());
                 }
+                self.secrets = secrets;
             }
             Err(error) => log::error!("{error}; still using the previous secrets"),
         }

@@ -309,6 +309,7 @@ impl PreparedCluster {
             macs,
             key_type: environment.key_type,
             shared_settings: raft_group::shared_settings(config, environment.key_type),
+            secrets,
             notes: Notes::new(Arc::clone(&link)),
             link,
             node,

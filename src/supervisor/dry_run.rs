@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::names::{keep_only, try_names};
-use super::reload::{checked_port_warnings, describe_change};
+use super::reload::checked_port_warnings;
 use super::{Supervisor, check_plan};
 use crate::config::{self, Balance, ProcessSettings, ServiceSettings};
 use crate::control::Reply;
@@ -90,14 +90,11 @@ impl Supervisor {
         warnings.extend(old.groups.iter().filter_map(ending_order));
         warnings.extend(new.warnings());
         warnings.extend(self.changed_variables());
-        let mut lines = Vec::from_iter(
-            diff.changed
-                .iter()
-                .map(|it| describe_change(it, &new.config)),
-        );
+        let mut lines = self.describe_changes(&diff, &new.config);
+        let changes = lines.len() as u64;
         lines.extend(warnings.iter().map(|it| format!("warning: {it}")));
         lines.extend(file.warnings.iter().map(ToString::to_string));
-        match diff.changed.len() as u64 {
+        match changes {
             _ if !reasons.is_empty() => reply.failed(REFUSED, [reasons, lines].concat()),
             0 => reply.done(
                 format!("a reload would change no setting; {}", clients.summary()),

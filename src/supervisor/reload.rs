@@ -142,6 +142,16 @@ impl Supervisor {
             .collect()
     }
 
+    /// Returns a line for each setting that a reload to `new` changes, and for changed peer secrets.
+    pub(super) fn describe_changes(&self, diff: &Changes, new: &ProcessSettings) -> Vec<String> {
+        let settings = diff.changed.iter().map(|it| describe_change(it, new));
+        // A changed path is a setting, and has its own line.
+        let is_same_file = self.proxy.in_force().config.peer_secret_file == new.peer_secret_file;
+        let cluster = self.mode.cluster().filter(|_| is_same_file);
+        let secrets = cluster.and_then(|it| it.changed_secrets(new));
+        settings.chain(secrets.map(str::to_owned)).collect()
+    }
+
     /// Reads and applies the configuration file. On failure, returns all reasons why the file was
     /// refused.
     fn try_reload(&mut self) -> Result<Reloaded, Vec<String>> {
@@ -159,13 +169,9 @@ impl Supervisor {
         if !reasons.is_empty() {
             return Err(reasons);
         }
-        let changes: Vec<String> = diff
-            .changed
-            .iter()
-            .map(|change| describe_change(change, &new))
-            .collect();
+        let changes = self.describe_changes(&diff, &new);
 
-        let changed = (!changes.is_empty()).then_some(&new);
+        let changed = (!diff.changed.is_empty()).then_some(&new);
         if changed.is_some() {
             look_up_names(&self.names, &new);
         }
@@ -203,7 +209,7 @@ impl Supervisor {
 
 /// Returns the text for one changed setting. In a cluster, adds a warning if the setting must be
 /// equal on all nodes.
-pub(super) fn describe_change(change: &Change, config: &ProcessSettings) -> String {
+fn describe_change(change: &Change, config: &ProcessSettings) -> String {
     let is_shared = ["accept_proxy_from", "accept_proxy_optional_from"].contains(&&*change.key);
     match is_shared && !config.peers.is_empty() {
         true => format!(

@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use crate::operators::expect;
 use crate::support::cluster::{ClientLoad, ClusterConfig, TestCluster};
 
 const ALL: [usize; 3] = [1, 2, 3];
@@ -42,10 +43,20 @@ fn the_secret_can_be_changed_while_clients_are_served() {
             write(&cluster, node, secrets);
             let config = config(&cluster, node);
             let answer = cluster.node_mut(node).reload(&config);
-            assert_eq!(answer.code, 0, "{}", answer.text);
+            expect(
+                &answer,
+                0,
+                &["1 change", "secrets in peer_secret_file have changed"],
+            );
         }
         cluster.wait_rounds(0);
     }
+    let node = cluster.node(1);
+    expect(&node.subcommand(&["reload"]), 0, &["nothing has changed"]);
+    write(&cluster, 1, &[OLD]);
+    let preview = node.subcommand(&["reload", "--dry-run"]);
+    expect(&preview, 0, &["1 change", "need the new secret at once"]);
+    write(&cluster, 1, &[NEW]);
     cluster.wait_healthy(&ALL);
     cluster.assert_one_group_per_key();
 }
