@@ -66,8 +66,8 @@ variables! {
     /// Offset in a client's first message at which its key starts, counted from 0. Required for the
     /// `FIRST_MESSAGE_SLICE` key types.
     SLICE_START = "TCPFFEE_KEY_FIRST_MESSAGE_SLICE_START", "0 to 4095", "none";
-    /// Offset in a client's first message just past the last byte of its key. Required for the
-    /// `FIRST_MESSAGE_SLICE` key types.
+    /// Offset in a client's first message before which its key ends. With start 0 and end 8, the key is
+    /// the first 8 bytes. Required for the `FIRST_MESSAGE_SLICE` key types.
     SLICE_END = "TCPFFEE_KEY_FIRST_MESSAGE_SLICE_END", "1 to 4096, greater than the start", "none";
     /// Log levels by module, see docs/LOG.md.
     ///

@@ -39,6 +39,7 @@ fn after_first_message_timeout_a_silent_clients_key_is_its_address() {
     drop(stream);
     let session = proxy.log.wait_session("the silent client", |_| true);
     assert_eq!(session.key, from.to_string());
+    assert!(proxy.log.text().contains("did not send its first message"));
 }
 
 #[test]
@@ -56,6 +57,7 @@ fn a_client_that_sends_too_little_is_known_by_its_address_and_loses_no_byte() {
     drop(stream);
     let session = proxy.log.wait_session("the short client", |_| true);
     assert_eq!(session.key, from.to_string());
+    assert!(proxy.log.text().contains("sent 3 bytes but no key"));
 }
 
 #[test]

@@ -120,6 +120,10 @@ fn groups(raft: &Raft) -> impl Iterator<Item = (&'static str, &RaftGroup)> {
 /// Returns a reason for the health page if clients must wait for the cluster, or if this node has
 /// lost its quorum and applies the `no_quorum` policy. Otherwise returns `None`.
 fn no_leader_reason(node: &ClusterNode, group: &RaftGroup, is_unsteady: bool) -> Option<String> {
+    if node.barred.is_some() {
+        // A removed or rejected node resets all clients, whatever `no_quorum` says.
+        return None;
+    }
     if node.quorum_lost && node.has_lease && node.no_quorum == NoQuorum::Assign {
         let until = if is_unsteady {
             format!("has answered quickly for up to {} s", QUICK_FOR.as_secs())

@@ -68,7 +68,7 @@ const RAFT: &[Metric<RaftGroup>] = &[
     ),
     gauge(
         "tcpffee_raft_command_version",
-        "Newest version of the Raft log's format that all nodes support.",
+        "Newest version of the commands in the Raft log that all nodes support.",
         |group, out| out.value(u64::from(group.version)),
     ),
     gauge(

@@ -140,7 +140,8 @@ impl Text {
     pub fn finish(mut self) -> String {
         const LEFT_OUT: &[Metric<Vec<(&str, usize)>>] = &[gauge(
             "tcpffee_metrics_series_left_out",
-            "Series of a metric that are summed under the label value \"other\".",
+            "How many series of a metric are not listed, because it has too many. Their sum has the \
+             label value \"other\".",
             |left_out, series| {
                 for (metric, count) in left_out {
                     series.add(&[("metric", metric)], *count as u64);

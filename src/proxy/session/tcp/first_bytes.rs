@@ -23,6 +23,7 @@ use crate::proxy::sockets::pace::UNPACED_READ;
 use crate::proxy::sockets::stream::Watch;
 use crate::proxy::worker::Context;
 use crate::stick_table::route::Assignment;
+use crate::util::counted;
 
 /// The maximum time from accept until the PROXY protocol header is complete.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -221,9 +222,12 @@ impl Session<Tcp> {
         }
         if let Some(left_out) = SLICE_LATE.admit(cx.now) {
             let client = self.client_address;
+            let what = match self.transport.to_target.buffered().len() {
+                0 => "did not send its first message".to_owned(),
+                bytes => format!("sent {} but no key", counted(bytes as u64, "byte")),
+            };
             log::info!(
-                "{client} did not send its first message within first_message_timeout; its key is \
-                 its address alone{left_out}"
+                "{client} {what} within first_message_timeout; its key is its address alone{left_out}"
             );
         }
         self.route(cx)

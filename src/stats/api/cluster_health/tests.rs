@@ -119,6 +119,8 @@ fn the_reason_of_a_rejected_node_appears_once() {
     let trouble = Trouble::Removed;
     let mut dismissed = serving_node();
     dismissed.rejected = Some(trouble.to_string());
+    // No leader answers a removed node, but its `no_quorum` policy does not apply.
+    (dismissed.has_lost_quorum, dismissed.has_lease) = (true, false);
     let out = Status {
         trouble: Some(trouble),
         ..sound()
