@@ -1,6 +1,5 @@
 //! A running release refuses the options that it lacks. Ignoring them would move or reset clients.
-
-use std::process::Command;
+//! This holds for 0.6.0 and older, so `.ci/released` must skip this file for a later release.
 
 use super::released_program;
 use crate::operators::expect;
@@ -10,12 +9,6 @@ use crate::support::{AddressBlock, Backend, Proxy, Settings, client};
 #[test]
 #[ignore = "needs the released program"]
 fn a_release_without_the_maintenance_options_refuses_them() {
-    let help = Command::new(released_program())
-        .args(["drain", "--help"])
-        .output();
-    if String::from_utf8_lossy(&help.unwrap().stdout).contains("--unless-last") {
-        return;
-    }
     let block = AddressBlock::claim();
     let _server = Backend::echo("a", block.backend(0), &[5280]);
     let settings = Settings::new(&block).group(0, block.backend(0));
