@@ -76,7 +76,7 @@
       ansible.builtin.fail:
         msg: >-
           No file was installed, because all nodes need this change at once: {{ changes | join('; ') }}.
-          Make the change by hand, see "What must be the same on all nodes" in CLUSTER.md.
+          Make the change by hand, as CLUSTER.md describes.
       vars:
         patterns:
           - '(key|key_ipv6_prefix|accept_proxy_from|accept_proxy_optional_from|peer_secret_file): '
@@ -161,6 +161,12 @@
             if [ -e "$file.previous" ]; then mv "$file.previous" "$file"; else rm -f "$file"; fi
           changed_when: true
 
+        - name: Start tcpffee again if its restart has failed
+          ansible.builtin.systemd:
+            name: tcpffee
+            state: started
+          when: status_output.stdout != ''
+
         - name: Stop at this node
           ansible.builtin.fail:
             msg: The new file could not be applied, see the error above. This node has its previous file again.
@@ -207,8 +213,12 @@
       when: not ansible_check_mode
       vars:
         has_table: "{{ is_standalone or not serves_nobody and (raft_node.has_lease or raft_node.quorum_lost) }}"
-        working_groups: "{{ node_status.groups | rejectattr('failing') | rejectattr('status', 'eq', 'Disabled') | list | length }}"
-        serves: "{{ has_table and (node_status.overview.witness or working_groups | int > 0) }}"
+        # A group stays Up until its check has failed several times, so the latest results count too.
+        working_groups: >-
+          {% for group in node_status.groups if group.status == 'Up' and not group.failing
+          and not group.healthchecks | rejectattr('fall_action', 'eq', 'Up') | map(attribute='targets') | flatten
+          | selectattr('last_result', 'in', ['failed', none]) | list %}group {{ group.id }} {% endfor %}
+        serves: "{{ has_table and (node_status.overview.witness or 'group' in working_groups) }}"
         has_several_tables: "{{ 'several nodes have a table' in node_problems }}"
       block:
         - name: Wait until the node serves

@@ -4,8 +4,7 @@
 #
 #   ansible-playbook -i inventory rolling-release.yml -e release_unit=myapp
 #
-# The inventory names the proxies, and each server as tcpffee.toml does. Every server needs a
-# health check. The commands run on the first proxy, and apply to its whole cluster.
+# The inventory names the proxies, and each server as tcpffee.toml does. Every server needs a health check.
 #
 #   [proxies]
 #   10.77.0.1
@@ -28,10 +27,12 @@
   gather_facts: false
   any_errors_fatal: true
   vars: &common
-    proxy: "{{ groups.proxies[0] }}"
+    proxy: "{{ groups.proxies[0] }}" # its commands apply to the whole cluster
     server_address: "{{ release_address | default(inventory_hostname) }}"
-    pattern: '"\[?{{ server_address | regex_escape }}\]?:\d+"'
     all_groups: "{{ (read.results[0].stdout | from_json).groups }}"
+    named_targets: "{{ all_groups | map(attribute='targets') | flatten | selectattr('target', 'match', server_address | regex_escape ~ ':') }}"
+    addresses: "{{ named_targets | map(attribute='address') | select | map('regex_replace', ':[0-9]+$', '') | unique + [server_address] }}"
+    pattern: '"\[?({{ addresses | map("regex_escape") | join("|") }})\]?:\d+"'
     own_groups: "{{ all_groups | zip(all_groups | map(attribute='targets') | map('to_json')) | selectattr(1, 'search', pattern) | map('first') | list }}"
     everybody: "{{ (read.results[1].stdout | default('{}', true) | from_json).services | default([]) | map(attribute='service') | list }}"
     drain: tcpffee drain --host {{ server_address | quote }} --keep --unless-last
@@ -54,9 +55,8 @@
           - release_unit is defined and own_groups | length > 0
           - own_groups | map(attribute='healthchecks') | map('rejectattr', 'fall_action', 'eq', 'Up') | map('list') is all
           - own_groups | map(attribute='service', default='') | intersect(everybody | map('default', '', true) | list) | length == 0
-        fail_msg: >-
-          Set release_unit. tcpffee must have a group at {{ server_address }}. Each group there needs a health check whose
-          fall_action is not "Up". Release the servers of a service with key = "everybody" by hand.
+        fail_msg: Set release_unit. tcpffee must have a group at {{ server_address }}, and each group there needs a health check whose
+          fall_action is not "Up". Release a server by hand if it has left DNS, or is in a service with key = "everybody".
         quiet: true
 
     - name: Find the servers that are out

@@ -45,6 +45,8 @@ pub struct GroupCounters {
     pub cluster_status: SharedStatus,
     /// Whether the group fails its health checks according to the stick table's Raft log.
     fails_in_cluster: StateCell,
+    /// Whether the file of any node, or an order, drains or disables the group. Only messages use this.
+    pub(super) is_drained_in_cluster: AtomicBool,
     /// The weight that the cluster has agreed on for the group, or 0 if the configured weight
     /// applies.
     cluster_weight: AtomicU32,
@@ -114,6 +116,7 @@ impl GroupCounters {
             stick_id: None,
             cluster_status: SharedStatus::up(),
             fails_in_cluster: StateCell::default(),
+            is_drained_in_cluster: AtomicBool::default(),
             cluster_weight: AtomicU32::new(0),
             cluster_backup: AtomicBool::new(false),
             cluster_backup_rank: AtomicU8::new(0),
@@ -155,6 +158,11 @@ impl GroupCounters {
 
     pub(crate) fn set_fails_in_cluster(&self, fails: bool) {
         self.fails_in_cluster.set(fails.into());
+    }
+
+    pub(crate) fn set_drained_in_cluster(&self, is_drained: bool) {
+        self.is_drained_in_cluster
+            .store(is_drained, Ordering::Relaxed);
     }
 
     pub(super) fn cluster_backup_rank(&self) -> BackupRank {

@@ -168,19 +168,19 @@ impl Groups {
     ///
     /// `new_sticks` is the number of the group's sticks that belong to new clients, which do leave.
     pub(crate) fn stranded_advice(&self, group: &Group, new_sticks: u64) -> String {
-        let state = group.state();
-        let why = if !state.status.is_usable() || state.is_out_by_checks() {
+        let why = if !group.status().is_usable() {
             return String::new();
-        } else if state.is_out_on_purpose {
+        } else if group.is_out_on_purpose_anywhere() {
             "the group is drained"
-        } else if !group.settings.has_deciding_check() {
+        } else if !group.settings.has_deciding_check() && !group.state().fails_checks {
             "no health check can take the group out"
         } else {
             return String::new();
         };
         let mut others = self
             .of_service(group.service)
-            .filter(|it| it.id != group.id);
+            .filter(|it| it.id != group.id)
+            .filter(|it| !it.settings.is_reserved() || group.settings.is_reserved());
         if group.counters.sticks() <= new_sticks || !others.any(|it| it.status() == Status::Up) {
             return String::new();
         }

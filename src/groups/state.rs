@@ -40,6 +40,13 @@ impl GroupState {
 }
 
 impl Group {
+    /// Returns whether an order, or the file of any node, keeps the group out. Known clients then stay
+    /// even if the server is dead.
+    pub(crate) fn is_out_on_purpose_anywhere(&self) -> bool {
+        let in_cluster = &self.counters.is_drained_in_cluster;
+        self.state().is_out_on_purpose || in_cluster.load(Ordering::Relaxed)
+    }
+
     /// Derives the group's current state, without taking a lock.
     pub(crate) fn state(&self) -> GroupState {
         let counters = &self.counters;

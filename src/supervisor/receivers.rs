@@ -107,9 +107,7 @@ impl Receivers {
         let fails_udp = || group.failed_targets().any(|(port, ..)| port.is_udp());
         let why = if group.status() != Status::Up {
             return Some(group.reason());
-        } else if self.unreachable.contains(&group.stick_id)
-            && self.working.contains(&group.service)
-        {
+        } else if self.is_unreachable(group) && self.working.contains(&group.service) {
             return self.why_untested(group).or(Some(UNREACHABLE.to_owned()));
         } else if !group.passes_here() {
             let failed = "it has not passed its latest health check";
@@ -128,10 +126,14 @@ impl Receivers {
     /// Returns why this node cannot be sure that the group serves clients now. Besides an
     /// [`obstacle`](Receivers::obstacle), that is any test that has failed or cannot run here.
     pub fn doubt(&self, group: &Group, now: Millis) -> Option<String> {
-        let is_unreachable = self.unreachable.contains(&group.stick_id);
         self.obstacle(group, now)
             .or_else(|| self.why_untested(group))
-            .or_else(|| is_unreachable.then(|| UNREACHABLE.to_owned()))
+            .or_else(|| self.is_unreachable(group).then(|| UNREACHABLE.to_owned()))
+    }
+
+    /// Returns whether the group has no health check, and its test connect has failed.
+    pub fn is_unreachable(&self, group: &Group) -> bool {
+        self.unreachable.contains(&group.stick_id)
     }
 
     /// Returns why this host cannot test the group's server, with advice. Returns `None` if it can.

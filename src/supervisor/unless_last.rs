@@ -97,7 +97,13 @@ impl Substitutes<'_> {
     fn refusal(&self, serving: &[&Group]) -> Option<Report> {
         let (mut services, mut lines) = (BTreeSet::new(), Vec::new());
         for group in serving {
-            let service = group.settings.service.title();
+            let service = &group.settings.service;
+            let is_only_service = self.groups.iter().all(|it| it.service == group.service);
+            let service = if is_only_service && service.name.is_none() {
+                "the service".to_owned()
+            } else {
+                service.title()
+            };
             if services.contains(&service) {
                 continue;
             }
@@ -136,12 +142,38 @@ impl Substitutes<'_> {
             why
         } else if !other.targets.covers(&group.targets) {
             "it lacks some ports"
-        } else if !other.counters.slots.has_room() {
-            "max_connections is reached"
         } else {
-            return self.receivers.doubt(other, self.now);
+            return self.trouble(other).or_else(|| {
+                let first = self.groups.of_service(group.service).find(|it| {
+                    reservation_against(it, group).is_none() && self.keeps_clients_from(it, other)
+                })?;
+                Some(format!("new clients would go to {} first", first.title()))
+            });
         };
         Some(why.to_owned())
+    }
+
+    /// Returns why a group that is Up may fail its new clients.
+    fn trouble(&self, group: &Group) -> Option<String> {
+        if group.counters.slots.has_room() {
+            self.receivers.doubt(group, self.now)
+        } else {
+            Some("max_connections is reached".to_owned())
+        }
+    }
+
+    /// Returns whether new clients would prefer `first` to `second`, and fail there. A main group comes
+    /// before a backup, and a group that lists a client comes before one that does not.
+    fn keeps_clients_from(&self, first: &Group, second: &Group) -> bool {
+        let order = |it: &Group| (!it.settings.is_reserved(), it.backup_rank());
+        // After a failed connect, a client tries the backups of a group that has no health check.
+        let is_passed_over = self.receivers.is_unreachable(first)
+            && first.settings.is_reserved() == second.settings.is_reserved();
+        order(first) < order(second)
+            && first.status() == Status::Up
+            && !self.drained.contains(&first.stick_id)
+            && self.trouble(first).is_some()
+            && !is_passed_over
     }
 }
 

@@ -76,11 +76,13 @@ fn the_advice_moves_stranded_clients_and_outlasts_a_reload() {
 }
 
 #[test]
-fn there_is_no_advice_if_no_other_group_of_the_service_is_up() {
+fn there_is_no_advice_if_no_other_group_of_the_service_would_take_the_clients() {
     let other_service = "services.other = { ports = 5281, servers = ['$c'] }";
-    let mut scene = with_known_client(&format!("{TWO}groups.b.drain = true\n{other_service}"));
-    lose_server(&mut scene);
-    assert_no_advice(&scene);
+    for line in ["groups.b.drain = true", "groups.b.clients = '192.0.2.0/24'"] {
+        let mut scene = with_known_client(&format!("{TWO}{line}\n{other_service}"));
+        lose_server(&mut scene);
+        assert_no_advice(&scene);
+    }
 }
 
 #[test]
@@ -102,12 +104,11 @@ fn there_is_no_advice_if_only_a_new_client_has_tried_the_server() {
 #[test]
 #[ignore = "needs root"]
 fn in_a_pair_the_node_that_resets_the_clients_gives_the_advice() {
-    for (check, why) in [
-        (
-            "healthchecks = [{ interval = 1, timeout = 1 }]",
-            "is drained",
-        ),
-        ("", "no health check"),
+    let check = "healthchecks = [{ interval = 1, timeout = 1 }]";
+    for (check, is_in_file, why) in [
+        (check, false, "is drained"),
+        (check, true, "is drained"),
+        ("", false, "no health check"),
     ] {
         let mut site = Site::new(&[1, 2]);
         let [mut dying, _other] = [0, 1].map(|it| site.server(it, &[PORT], greet));
@@ -116,8 +117,13 @@ fn in_a_pair_the_node_that_resets_the_clients_gives_the_advice() {
         ));
         site.import(0..1, 0, 200);
         site.wait_sticks(1);
-        // The orders go to node 2, but the client uses node 1.
-        if !check.is_empty() {
+        // Node 2 drains the group, but the client uses node 1.
+        if is_in_file {
+            let config = site.cluster.config.clone();
+            let config = config.with(|it| it.group_set(0, "drain", true));
+            assert_eq!(site.cluster.node_mut(2).reload(&config).code, 0);
+            site.wait_statuses(&["Draining", "Up"]);
+        } else if !check.is_empty() {
             site.expect("drain 0 --keep", &[]);
             site.wait_statuses(&["Draining", "Up"]);
         }

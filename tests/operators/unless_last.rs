@@ -107,6 +107,31 @@ fn a_backup_counts() {
 }
 
 #[test]
+fn a_backup_does_not_count_behind_a_main_group_that_would_fail_the_clients() {
+    let mut scene = Scene::start(&web(&format!(
+        "groups.b = {{ portmap = '$b', healthchecks = [{{ port = 5280, {SLOW_TO_FALL} }}] }}\n\
+         groups.c = {{ portmap = '$c', backup = true }}"
+    )));
+    wait_check(&scene.proxy, |it| it["last_result"] == "passed");
+    scene.stop_server("b");
+    wait_check(&scene.proxy, |it| it["last_result"] == "failed");
+    refuses(&scene, "new clients would go to group web/b first");
+    scene.command("disable b");
+    drains(&scene);
+    assert_eq!(scene.ask(0, 5280), "c");
+}
+
+#[test]
+fn a_backup_counts_behind_a_dead_main_group_without_a_check() {
+    let mut scene = Scene::start(&web(
+        "groups.b.portmap = '$b'\ngroups.c = { portmap = '$c', backup = true }",
+    ));
+    scene.stop_server("b");
+    run(&scene, "drain a --unless-last", 0, &["Up -> Draining"]);
+    assert_eq!(scene.ask(0, 5280), "c");
+}
+
+#[test]
 fn with_strict_clients_only_a_group_for_the_same_clients_counts() {
     let scene = Scene::start(&web(
         "strict_clients = true\ngroups.a.clients = ['192.0.2.0/24']\ngroups.b.portmap = '$b'\n\

@@ -189,6 +189,8 @@ impl Synchronizer {
             let fails =
                 is_current && failing.contains(&group.stick_id) && !mutated!(IgnoresLoggedFailures);
             group.counters.set_fails_in_cluster(fails);
+            let is_drained = is_current && log.agreed.is_out_on_purpose(group.stick_id);
+            group.counters.set_drained_in_cluster(is_drained);
             let (status, reason) = if source == Source::Own {
                 group.counters.set_cluster_weight(0, false);
                 (Status::Up, "")

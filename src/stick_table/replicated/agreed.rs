@@ -128,8 +128,12 @@ impl Agreed {
     /// Returns whether a configuration file, an operator or a health check has drained or disabled
     /// the group.
     pub(crate) fn is_kept_out(&self, group: StickId) -> bool {
-        self.checked(group) != Status::Up
-            || self.intended(group).flatten().any(|it| it != Status::Up)
+        self.checked(group) != Status::Up || self.is_out_on_purpose(group)
+    }
+
+    /// Returns whether a configuration file or an operator has drained or disabled the group.
+    pub(crate) fn is_out_on_purpose(&self, group: StickId) -> bool {
+        self.intended(group).flatten().any(|it| it != Status::Up)
     }
 
     /// Returns the most severe status that the health checks give the group.

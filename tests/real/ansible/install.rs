@@ -318,8 +318,28 @@ fn a_file_with_which_a_node_cannot_start_does_not_stay() {
 #[ignore = "needs ansible-core"]
 fn the_play_fails_if_no_server_works() {
     let site = Site::standalone(1);
-    let new = site.settings.clone().group_set(0, "disabled", true);
-    expect(&site.install(&new, IMPATIENT), 2, &["serves nobody"]);
+    let usual = || site.settings.clone();
+    // This check fails, but leaves the group Up for a long time.
+    let with_wrong_port = usual().check(0, "port = 5291\nfall = 1000");
+    for new in [with_wrong_port, usual().group_set(0, "drain", true)] {
+        expect(&site.install(&new, IMPATIENT), 2, &["serves nobody"]);
+    }
+    let mended = usual().check(0, "interval = 0.2");
+    expect(&site.install(&mended, &[]), 0, &[]);
+}
+
+#[test]
+#[ignore = "needs ansible-core"]
+fn a_node_whose_restart_fails_runs_with_its_previous_file_again() {
+    let site = Site::standalone(1);
+    let _other_program = Backend::closing("other", site.nodes[0].address, &[5290]);
+    let new = site.with("workers", 1).ports(&[PORT, 5290]);
+    let careless = "tcpffee_allow_restart=true tcpffee_ignore_warnings=true";
+    let output = site.install(&new, &["-e", careless]);
+    expect(&output, 2, &["has its previous file again"]);
+    assert_eq!(site.restarts(), [0]);
+    site.expect_files(&site.settings);
+    assert!(site.nodes[0].runs());
 }
 
 #[test]

@@ -361,3 +361,22 @@ fn a_release_waits_for_a_discovered_server_that_leaves_dns() {
         assert_eq!(total("groups_up"), 4);
     });
 }
+
+/// The commands find a host's groups by its name and by its address, so the play must do the same.
+#[test]
+#[ignore = "needs root and ansible-core"]
+fn a_release_finds_a_server_that_the_file_names_in_two_ways() {
+    let host = Host::new().unwrap_or_else(|reason| cannot_run(reason));
+    host.run(|| {
+        let (block, names) = (AddressBlock::claim(), HostNames::new());
+        names.set(&[("db0", block.backend(0)), ("db1", block.backend(1))]);
+        let readers = service("readers", PORT, "servers = ['db0', 'db1']");
+        let writer = service("writer", 5281, &servers(&block, &[0, 1])) + "key = 'everybody'\n";
+        let settings = with_services(&block, &[&readers, &writer]);
+        let farm = Farm::start_with(block, &settings, 1, |_, start| start());
+        let output = farm.release(&["-e", "release_address=db1"]);
+        let refusal = r#""assertion": "own_groups | map(attribute='service'"#;
+        expect(&output, 2, &[refusal]);
+        assert_eq!(farm.restarts(), []);
+    });
+}

@@ -123,11 +123,13 @@ impl Forecaster<'_> {
         } else if !group.state().fails_checks && group.health.failed_checks().is_some() {
             warn_of_failed_check(forecast, group);
         }
-        let fails_but_accepts = group.state().is_out_by_checks()
+        let is_drained = group.is_out_on_purpose_anywhere();
+        let is_out_by_checks = group.state().fails_checks && !is_drained;
+        let fails_but_accepts = is_out_by_checks
             && group.health.failed_checks().is_some()
             && group.failure_at(port).is_none()
             && !self.sources.health.finds_dead(group.id);
-        if group.state().is_out_by_checks() && stick.connections == 0 && !fails_but_accepts {
+        if is_out_by_checks && stick.connections == 0 && !fails_but_accepts {
             forecast.note("if that server does not take the connection, the client moves");
             let mut next = Forecast::default();
             self.choose(&mut next, key, port, Cause::ConnectFailed);
@@ -141,9 +143,9 @@ impl Forecaster<'_> {
             Outcome::Doubtful,
             if fails_but_accepts {
                 "the client stays there as long as that server takes its connections"
-            } else if group.state().is_out_by_checks() {
+            } else if is_out_by_checks {
                 "its open connections keep the client there"
-            } else if group.state().is_out_on_purpose {
+            } else if is_drained {
                 "a drained group keeps its clients, even if its server is dead"
             } else if group.settings.has_deciding_check() {
                 "the client stays there until a health check takes the group out"
