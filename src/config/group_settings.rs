@@ -124,7 +124,8 @@ settings! {
         name: Option<String> =
             text("a name of 1 to 64 characters without control characters", is_group_name), Unset("none"),
             r#""alder""#, Live;
-        /// The group's share of new clients, relative to the other groups.
+        /// The group's share of the load, relative to the other groups. With the default `balance`,
+        /// this is a share of all sticks, so a group above its share gets no new clients.
         weight: u32 = integer(1, 1_000_000), Toml("1"), "3", Live, scope Own;
         /// The group keeps its known clients, but gets no new ones.
         drain: bool = Bool, Toml("false"), "true", Live, scope Own;

@@ -214,7 +214,8 @@ settings! {
         /// Source addresses of this host for connections to targets and for health checks. Each
         /// client always uses the same source address.
         ///
-        /// Add more addresses if local ports run out, which the log shows as `end=no_port`.
+        /// Add more addresses if local ports run out, which the log shows as `end=no_port`. That
+        /// does not help a single busy client; set `net.ipv4.tcp_tw_reuse` to 1 instead.
         bind_source: Vec<IpRange> =
             other("string or array", r#"an IP address or a range such as "10.0.0.2-10.0.0.9", or a list of them (at most 64 addresses, each once)"#),
             Empty("[]", "the kernel's choice"), r#""10.0.0.2-10.0.0.9""#, NewConnections;
