@@ -98,7 +98,7 @@ fn the_example_has_every_key_with_its_default() {
         let of_key = settings.iter().filter(|(name, _)| name == key.pattern);
         let given: Vec<&str> = of_key.map(|(_, value)| *value).collect();
         assert!(!given.is_empty(), "{} is not in tcpffee.toml", key.pattern);
-        let own = ["bind_addr", "groups.N.name"].contains(&key.pattern);
+        let own = ["bind_addr", "shutdown_grace", "groups.N.name"].contains(&key.pattern);
         if let (false, Some(default)) = (own, key.default.toml()) {
             assert_eq!(given, [default], "{} has another default", key.pattern);
         }

@@ -7,6 +7,7 @@
 
 mod cluster;
 pub mod console;
+mod files;
 mod guides;
 pub(crate) mod links;
 mod manuals;

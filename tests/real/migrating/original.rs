@@ -24,13 +24,14 @@ fn a_file_of_the_original_is_taken_with_one_warning() {
     assert!(answer.text.contains(MAC), "{}", answer.text);
 }
 
-/// The settings in force, but for the list of nodes.
+/// The settings in force, but for the list of nodes and `shutdown_grace`, which the original lacks.
 fn said() -> Vec<serde_json::Value> {
     let mut all = http::json(STATISTICS, "/api/v1/config");
     let serde_json::Value::Array(mut settings) = all["settings"].take() else {
         panic!("settings are a list");
     };
     settings.retain(|setting| !setting["key"].as_str().unwrap().starts_with("peers"));
+    settings.retain(|setting| setting["key"] != "shutdown_grace");
     assert!(settings.len() > 30, "{settings:?}");
     settings
 }
