@@ -45,10 +45,11 @@ impl OwnOrder {
         }
     }
 
-    /// Returns this group's state after applying `logged`, a drain, disable or enable order from
-    /// the Raft log. An `enable` starts to override the configuration file only if it has just
-    /// appeared in the log (`is_news`). Otherwise an old `enable` would return after a reload has
-    /// ended it.
+    /// Returns this group's state after applying `logged`, the cluster's order for the group.
+    ///
+    /// An `enable` overrides `drain` or `disabled` in the configuration file until the next reload.
+    /// But the `enable` stays in the Raft log after that reload. So only an order that has just
+    /// arrived (`is_news`) starts the override.
     fn following(self, logged: GroupOrder, is_news: bool) -> OwnOrder {
         let overrides =
             is_news && logged.status == Some(Status::Up) && self.configured != Status::Up;
@@ -78,9 +79,9 @@ pub(super) struct OrderSteps {
 #[derive(Debug, Default)]
 pub(crate) struct Orders {
     unsent: BTreeMap<u64, Unsent>,
-    /// The `--keep` orders of groups that were renamed or added again
-    /// ([`IdentityChanges::brought_along`]). They are sent only while the Raft log's version
-    /// lacks `Capability::AppliedOrders`. With that capability, the log keeps track of them itself.
+    /// The `--keep` orders that this node has saved for groups that were renamed or added again
+    /// ([`IdentityChanges::brought_along`]). A Raft log with `Capability::AppliedOrders` carries
+    /// such orders over by itself, so [`Orders::decide`] queues them only for an older log.
     brought_along: Vec<(u64, Option<Status>)>,
     /// The drain, disable and enable orders in the Raft log, as this node last applied them. `None`
     /// until it first applies them, which needs a lease.
@@ -90,8 +91,10 @@ pub(crate) struct Orders {
     log_keeps_removed: bool,
     /// The orders that other nodes have sent directly, and that this node has yet to apply.
     direct: BTreeMap<u64, GroupOrder>,
-    /// The orders that were exchanged directly, while their groups have a queued order. Such an
-    /// order may reach the Raft log late, and is then older than the queued one.
+    /// The orders that this node has sent to or received from other nodes directly. Another node
+    /// may write one of them to the Raft log late, so that it looks newer than the group's queued
+    /// order. This list identifies such a late copy, which must not cancel the queued order. An
+    /// entry is dropped once its group has no queued order.
     exchanged: Vec<GroupOrder>,
 }
 
@@ -103,13 +106,21 @@ pub(crate) struct DirectOrder {
     seen: u64,
 }
 
+/// Where a queued order comes from. That decides whether a newer order in the Raft log cancels it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Origin {
+    /// An operator gave the order on this node. It stays queued until the Raft log has it.
+    Operator { stick_id: StickId },
+    /// This node generated the order, such as to end an order at a reload, or received it directly
+    /// from another node. Any newer order in the Raft log cancels it.
+    Derived,
+}
+
+/// An order that is queued for the Raft log.
 #[derive(Clone, Copy, Debug)]
 struct Unsent {
     order: GroupOrder,
-    /// Set to the group's id if an operator gave this drain, disable or enable order. `None` if
-    /// this node generated the order itself, such as to end an order at a reload; any newer order
-    /// in the Raft log then takes precedence.
-    number: Option<StickId>,
+    origin: Origin,
     /// The log index of the last drain, disable or enable order for this group, as far as this node
     /// knew when it queued the new order.
     seen: Index,
@@ -118,14 +129,18 @@ struct Unsent {
 }
 
 impl Unsent {
-    fn new(order: GroupOrder, number: Option<StickId>, last: Option<&LoggedOrder>) -> Unsent {
+    fn new(order: GroupOrder, origin: Origin, last: Option<&LoggedOrder>) -> Unsent {
         let seen = last.map_or(Index(0), |it| it.at);
         Unsent {
             order,
-            number,
+            origin,
             seen,
-            needs_delivery: number.is_some(),
+            needs_delivery: origin != Origin::Derived,
         }
+    }
+
+    fn is_from_operator(&self) -> bool {
+        self.origin != Origin::Derived
     }
 
     fn undelivered(&self) -> Option<DirectOrder> {
@@ -142,13 +157,13 @@ impl Orders {
     pub fn give(&mut self, own: OwnOrder, is_enable: bool) {
         let mut order = own.order;
         order.status = is_enable.then_some(Status::Up).or(order.status);
-        self.send(order, own.stick_id);
+        self.queue_operator_order(order, own.stick_id);
     }
 
     /// Queues a `--keep` order for the Raft log, such as a saved order that an earlier process
     /// could not send. If `lasting` is `None`, the group's drain or disable order ends.
     pub fn give_saved(&mut self, group: u64, lasting: Option<Status>) {
-        self.send(GroupOrder::lasting(group, lasting), NO_GROUP);
+        self.queue_operator_order(GroupOrder::lasting(group, lasting), NO_GROUP);
     }
 
     /// Carries out `enable` for a group that is not in this node's configuration file. Returns
@@ -169,7 +184,7 @@ impl Orders {
         for logged in log.roles.orders.values().filter(|it| is_ending(it.order)) {
             self.unsent.entry(logged.order.group).or_insert(Unsent::new(
                 logged.order,
-                None,
+                Origin::Derived,
                 Some(logged),
             ));
         }
@@ -186,16 +201,16 @@ impl Orders {
         for &(old, group) in &changes.renamed {
             if let Some(&Unsent {
                 order,
-                number: Some(number),
+                origin: Origin::Operator { stick_id },
                 ..
             }) = self.unsent.get(&old)
             {
                 self.unsent.remove(&old);
-                moved.push((GroupOrder { group, ..order }, number));
+                moved.push((GroupOrder { group, ..order }, stick_id));
             }
         }
-        for (order, number) in moved {
-            self.send(order, number);
+        for (order, stick_id) in moved {
+            self.queue_operator_order(order, stick_id);
         }
         self.brought_along.extend(&changes.brought_along);
         if mutated!(EndsOrdersOfRemoved) {
@@ -226,15 +241,15 @@ impl Orders {
 
     /// Returns whether an operator has given this node a drain, disable or enable order for `group`
     /// that is not in the Raft log yet.
-    pub fn is_unsent(&self, group: u64) -> bool {
+    pub fn has_queued_operator_order(&self, group: u64) -> bool {
         self.unsent
             .get(&group)
-            .is_some_and(|it| it.number.is_some())
+            .is_some_and(Unsent::is_from_operator)
     }
 
-    /// Returns whether all drain, disable and enable orders that this node has queued are in the
-    /// Raft log.
-    pub fn are_sent(&self) -> bool {
+    /// Returns whether no order waits for the Raft log, neither an operator's nor one that this
+    /// node has generated.
+    pub fn is_queue_empty(&self) -> bool {
         self.unsent.is_empty()
     }
 
@@ -272,16 +287,17 @@ impl Orders {
                 .for_each(|it| it.order.is_hold = false);
         }
         let member = log.agreed.members.get(&own);
-        // Skip a group until the log has its current identity (the hash of its name or targets).
-        // After a rename, only then has the log moved the group's drain or disable order to the new
-        // identity. An operator's order waits too, because the moved order could replace it.
+        // A rename changes a group's identity. The log moves the group's order to the new identity
+        // when it stores this node's new configuration. Until then, the group is `unstated`. Do not
+        // apply the log's orders to such a group. Also hold back an operator's order for it, which
+        // the moved order could overwrite.
         let (stated, unstated): (Vec<&OwnOrder>, Vec<_>) = groups.iter().partition(|group| {
             let stated = member.and_then(|it| it.config.group(group.stick_id)?.identity);
             !Capability::AppliedOrders.is_in(log.version) || stated == Some(group.order.group)
         });
         let waits = |unsent: &Unsent| {
             let mut identities = unstated.iter().map(|it| it.order.group);
-            unsent.number.is_some() && identities.any(|it| it == unsent.order.group)
+            unsent.is_from_operator() && identities.any(|it| it == unsent.order.group)
         };
         self.forget_done(logged, waits);
         if is_cold && self.followed.is_none() {
@@ -332,23 +348,23 @@ impl Orders {
         let before = self.followed.as_ref().map(|it| it.get(&identity));
         let is_news = before.is_some_and(|before| before != logged.get(&identity));
         let new = group.following(order, is_news);
-        (new != group && !self.is_unsent(identity)).then_some((new, order.status))
+        (new != group && !self.has_queued_operator_order(identity)).then_some((new, order.status))
     }
 
     /// Queues an operator's drain, disable or enable order for the Raft log, replacing any queued
     /// order for the same group.
-    fn send(&mut self, order: GroupOrder, number: StickId) {
+    fn queue_operator_order(&mut self, order: GroupOrder, stick_id: StickId) {
         let logged = self.followed.as_ref().and_then(|it| it.get(&order.group));
-        self.unsent
-            .insert(order.group, Unsent::new(order, Some(number), logged));
+        let unsent = Unsent::new(order, Origin::Operator { stick_id }, logged);
+        self.unsent.insert(order.group, unsent);
     }
 
     /// Queues a change of a group's drain or disable order that this node has generated itself,
     /// such as the end of an order at a reload. Does nothing if an operator's order for the group
     /// is already queued.
     fn derive(&mut self, order: GroupOrder, logged: &BTreeMap<u64, LoggedOrder>) {
-        if !self.is_unsent(order.group) {
-            let unsent = Unsent::new(order, None, logged.get(&order.group));
+        if !self.has_queued_operator_order(order.group) {
+            let unsent = Unsent::new(order, Origin::Derived, logged.get(&order.group));
             self.unsent.insert(order.group, unsent);
         }
     }
@@ -377,7 +393,7 @@ impl Orders {
                 unsent.seen = late.at;
                 return true;
             }
-            !newer.is_some_and(|it| unsent.number.is_none() || it.order == unsent.order)
+            !newer.is_some_and(|it| !unsent.is_from_operator() || it.order == unsent.order)
         });
         self.exchanged
             .retain(|it| self.unsent.contains_key(&it.group));
@@ -387,12 +403,13 @@ impl Orders {
     fn ops(&self, waits: impl Fn(&Unsent) -> bool) -> Vec<Op> {
         let op = |unsent: &Unsent| {
             let (order, seen) = (unsent.order, unsent.seen);
-            unsent
-                .number
-                .map_or(Op::DerivedOrder { order, seen }, |number| Op::Order {
+            match unsent.origin {
+                Origin::Operator { stick_id } => Op::Order {
                     order,
-                    number,
-                })
+                    number: stick_id,
+                },
+                Origin::Derived => Op::DerivedOrder { order, seen },
+            }
         };
         self.unsent
             .values()
@@ -427,8 +444,11 @@ impl Orders {
         }
     }
 
-    /// Accepts another node's orders, unless the Raft log or this node has one that the sender did
-    /// not know. They are queued for the log too, in case the sender never returns.
+    /// Accepts the orders that another node has sent directly. Each is also queued for the Raft
+    /// log, because the sender may fail before it has written the order there.
+    ///
+    /// Ignores an order if the log has a newer order for the group than the sender had seen, or if
+    /// this node has an order for the group that it has yet to deliver.
     pub fn take_direct(&mut self, orders: &[DirectOrder], log: &LogView) {
         self.note_exchanged(orders);
         for &DirectOrder { order, seen } in orders {
@@ -439,7 +459,7 @@ impl Orders {
                     order.group,
                     Unsent {
                         seen: Index(seen),
-                        ..Unsent::new(order, None, None)
+                        ..Unsent::new(order, Origin::Derived, None)
                     },
                 );
                 self.direct.insert(order.group, order);
@@ -455,7 +475,8 @@ impl Orders {
         let direct = std::mem::take(&mut self.direct);
         let follow = |group: OwnOrder| {
             let order = *direct.get(&group.order.group)?;
-            (!self.is_unsent(order.group)).then(|| (group.following(order, true), order.status))
+            (!self.has_queued_operator_order(order.group))
+                .then(|| (group.following(order, true), order.status))
         };
         if direct.is_empty() {
             Vec::new()

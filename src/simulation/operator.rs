@@ -211,7 +211,7 @@ impl World {
         for order in self.operator.orders.values_mut() {
             if order
                 .unsent_on
-                .is_some_and(|host| self.hosts[host].link.orders().are_sent())
+                .is_some_and(|host| self.hosts[host].link.orders().is_queue_empty())
             {
                 (order.unsent_on, order.logged_at) = (None, self.now);
             }

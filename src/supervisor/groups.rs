@@ -135,7 +135,8 @@ impl GroupManager {
     /// Waits like [`GroupManager::await_saved`], but ignores a failure if the Raft log has all
     /// orders.
     fn await_orders_saved(&self) -> io::Result<()> {
-        let is_logged = |link: &Arc<GroupLink>| link.can_log_orders() && link.orders().are_sent();
+        let is_logged =
+            |link: &Arc<GroupLink>| link.can_log_orders() && link.orders().is_queue_empty();
         let saved = self.await_saved();
         if self.cluster.as_ref().is_some_and(is_logged) {
             Ok(())
@@ -489,7 +490,7 @@ impl GroupManager {
                     Some(configured) => configured.counters.lasting_order.get(),
                     None => orders.of_removed(group, saved),
                 };
-                (lasting, orders.is_unsent(group))
+                (lasting, orders.has_queued_operator_order(group))
             },
             |id| {
                 generation

@@ -440,12 +440,12 @@ pub(crate) fn is_applied(
     key_type: KeyType,
     votes: &SharedVotes,
 ) -> bool {
-    let are_sent = link.orders().are_sent();
+    let is_queue_empty = link.orders().is_queue_empty();
     let log = link.log();
     let mut agreed_status = statuses::agreed_status(&log, generation, key_type);
     let is_current =
         |group: &Group| group.counters.cluster_status.status() == agreed_status(group).0;
-    (are_sent || !Capability::Orders.is_in(log.version))
+    (is_queue_empty || !Capability::Orders.is_in(log.version))
         && statement::config(&log, link.node.identity(), generation, &votes.state()).is_none()
         && generation.groups.iter().all(is_current)
 }
