@@ -167,82 +167,11 @@ fn servers_and_health_checks_are_configured_as_printed() {
 #[test]
 #[ignore = "needs root"]
 fn the_process_is_operated_as_printed() {
-    run_examples(jobs_and_reference().1);
-}
-
-/// The examples of the everyday jobs in OPERATING.md, and the page's other examples.
-fn jobs_and_reference() -> (Vec<Example>, Vec<Example>) {
-    const PAGE: &str = "docs/OPERATING.md";
-    let page = read(PAGE);
-    let (jobs, _) = page.split_once("\n## Commands").unwrap();
-    examples(PAGE)
-        .into_iter()
-        .partition(|it| jobs.contains(&it.text))
-}
-
-#[test]
-#[ignore = "needs root"]
-fn the_everyday_jobs_work_as_printed() {
-    let (jobs, _) = jobs_and_reference();
-    let [
-        take_out,
-        bring_back,
-        new_group,
-        add,
-        update,
-        history,
-        back_up,
-    ] = &jobs[..]
-    else {
-        panic!("a job has no test: {jobs:?}");
-    };
-    let machine = Machine::new();
-    let names = ["alder", "birch", "cedar", "dogwood"];
-    let server = |(name, last)| machine.server(name, Ipv4Addr::new(127, 0, 0, last), PORTS);
-    let _servers = Vec::from_iter(names.into_iter().zip(11..).map(server));
-    let mut file = read("tcpffee.toml").replace("\nexpiration = 10", "\nexpiration = 300");
-    // `enable --wait` needs a check.
-    file.push_str("[[groups.1.healthchecks]]\ninterval = 1\n");
-    machine.configure(&file);
-    machine.stand_in("journalctl", "cat /run/log");
-    machine.background(&["sh", "-c", "exec tcpffee run 2>/run/log"]);
-    eventually("the service answers", || {
-        machine.shell("tcpffee status").is_success
-    });
-    let load = || {
-        let ask = |last| machine.ask(Ipv4Addr::new(127, 0, 0, last), (PROXY, PORTS[0]).into());
-        let answers = Vec::from_iter((1..=12).map(ask));
-        eventually("all clients have left", || {
-            machine.shell("tcpffee connections --json").text.is_empty()
-        });
-        names.map(|name| answers.iter().filter(|it| *it == name).count())
-    };
-    let run = |commands: &str| {
-        // Do not wait until the clients have been idle for 10 s.
-        let output = machine.shell(&commands.replace("rebalance", "rebalance --idle 0"));
-        assert!(output.is_success, "{commands}\n{}", output.text);
-        output.text
-    };
-    // New clients avoid birch until its check has passed once.
-    run("tcpffee enable birch --wait");
-    assert_eq!(load(), [4, 4, 4, 0]);
-    run(&take_out.text);
-    assert_eq!(load(), [6, 0, 6, 0]);
-    run(&bring_back.text);
-    assert_eq!(load(), [4, 4, 4, 0]);
-    machine.configure(&(file + &new_group.text));
-    run(&add.text);
-    assert_eq!(load(), [3; 4]);
-    run(&back_up.text);
-    assert_eq!(load(), [3; 4]);
-    run("tcpffee sticks move 127.0.0.5 birch; tcpffee disable birch");
-    assert_eq!(load()[1], 0);
-    eventually("both commands show the move", || {
-        let text = machine.shell(&history.text).text;
-        text.contains("left group 1 (birch)") && text.contains("moves from group 1 (birch)")
-    });
-    // The new process would outlive the machine.
-    run(&format!("trap 'tcpffee stop' EXIT\n{}", update.text));
+    // jobs.rs runs the others.
+    let jobs = super::jobs::section();
+    let mut examples = examples("docs/OPERATING.md");
+    examples.retain(|it| !jobs.contains(&it.text));
+    run_examples(examples);
 }
 
 #[test]

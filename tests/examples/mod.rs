@@ -9,6 +9,7 @@ mod cluster;
 pub mod console;
 mod files;
 mod guides;
+mod jobs;
 pub(crate) mod links;
 mod manuals;
 pub mod page;

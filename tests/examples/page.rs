@@ -146,7 +146,7 @@ fn of_manual(text: &str) -> Vec<Example> {
     displays.map(example).collect()
 }
 
-fn of_markdown(text: &str) -> Vec<Example> {
+pub fn of_markdown(text: &str) -> Vec<Example> {
     let mut examples = Vec::new();
     let mut open: Option<Example> = None;
     for line in text.lines() {
