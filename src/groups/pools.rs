@@ -3,6 +3,11 @@
 //! A *pool* holds the groups that share an entry in their `clients` setting, or all groups without
 //! that setting. The pool's [`Lineup`] lists the groups whose status lets them take new clients.
 //! The lineup is rebuilt after any status changes.
+//!
+//! More than 16 groups are ranked in a tree (`ranking.rs`), so a choice takes logarithmic time. Only
+//! `balance = "hash"` has to score every group. If all listed groups are full or have just failed,
+//! `src/stick_table/candidates.rs` searches all groups of the service. A property test compares the
+//! list with that search.
 
 use std::borrow::Cow;
 use std::cmp::Reverse;

@@ -6,7 +6,19 @@
 //! that has recovered, so the node's own results replace the votes.
 //!
 //! The stick table's leader writes the verdicts to the log for all nodes. So a leader without votes
-//! first resigns, because another node may have them. If it is soon elected again, it stays.
+//! first resigns, because another node may have them. If it is soon elected again, it stays,
+//! and writes its own results.
+//!
+//! | source of the verdicts | when | can disable a group | can hold a group |
+//! | --- | --- | --- | --- |
+//! | `Standalone`: own results | without a cluster | yes | yes |
+//! | `Restored`: the previous process | until the first votes arrive | no; a disabled group can stay so | no |
+//! | `Votes` | normally | yes | if the check fails on this node too. A failure that began without votes is judged as in `Alone` |
+//! | `Alone`: own results | without a leader | yes | if another group passes meanwhile |
+//! | `Substitute`: own results | with a leader, but without votes | no; a disabled group can stay so | no |
+//!
+//! A leader that is still `Alone`, but receives votes, writes no failure of a check that passes by vote. For a group that some node
+//! lacks, the nodes that have the group act on the vote themselves (`src/stick_table/replicated/node/differing_files/verdicts.rs`).
 
 use std::time::Duration;
 

@@ -8,6 +8,15 @@
 //!
 //! A `Config` that was read from a file also preserves newer settings for which it has no field.
 //! Other newer features are not available through these items.
+//!
+//! To make a type private, follow these steps, as `git grep -w GroupSettings src/released` shows for a group's settings:
+//!
+//! 1. Rename the type, and make it `pub(crate)`. The program uses only this type.
+//! 2. Declare a copy with the released name and fields in this module, and export it at the old path. The macro `mirror!` writes
+//!    the conversions. A public function that must return a new variant returns the closest released one.
+//! 3. Move each public function that has the type in its signature here too, and let it call the private function. A public struct with
+//!    a field of that type needs the same three steps.
+//! 4. Run `.ci/semver`, and the tests in `tests/released/library.rs`.
 
 // Allow undocumented fields and variants here. They are documented in the earlier releases that
 // introduced them.

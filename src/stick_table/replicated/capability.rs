@@ -2,6 +2,22 @@
 //!
 //! A cluster uses the newest version that all of its members support. Code asks whether that
 //! version has a [`Capability`], and does not compare version numbers.
+//!
+//! # Adding a setting that the nodes agree on
+//!
+//! Such a setting is part of the log's commands and snapshots, so both need a new format version.
+//! `git grep service_expirations` shows an example. Declare the setting as `docs/ARCHITECTURE.md` says,
+//! then change these files. Paths without `src/` are in `src/stick_table/replicated/`.
+//!
+//! | step | files |
+//! | --- | --- |
+//! | Add a field to `MemberConfig`, raise `VERSION`, and add a `Capability`. In `Op::version`, require it for a `SetConfig` that uses the field. | `ops.rs`, `capability.rs` |
+//! | Fill the field from this node's configuration, but only once all members support that version. | `src/cluster/sync/statement.rs` |
+//! | Encode the field in commands, as a new kind of `SetConfig`, and in snapshots. | `codec.rs`, `codec/values.rs`, `snapshot/format.rs` |
+//! | Compute the majority's value, and publish it. | `state/agreement.rs`, `agreed.rs` |
+//! | Log a difference between this node's value and the agreed one. | `src/cluster/differences.rs` |
+//! | Keep the field out of the released types. | `src/released/command.rs`, `src/released/replicated.rs` |
+//! | Give the field values in tests. | `exercise/generate.rs`, `codec/tests.rs`, `state/tests/agreement.rs`, `state/tests/fixtures.rs`, `state/tests/random.rs` |
 
 /// A feature of the replicated stick table that nodes of older releases do not have.
 #[derive(Clone, Copy, Debug)]

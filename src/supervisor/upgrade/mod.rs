@@ -16,8 +16,21 @@
 //! ```
 //!
 //! Before `Commit`, the new process uses no socket and writes no state file, so the old process can
-//! always continue. After `Commit`, the old process never relays again. docs/ARCHITECTURE.md lists
-//! the effect of a crash at each step.
+//! always continue. After `Commit`, the old process never relays again.
+//!
+//! | step | what happens | if the new process dies | if the old process dies |
+//! | --- | --- | --- | --- |
+//! | 1. `Hello` | The new process names the formats that it reads. | the old one continues | a crash; the new one exits |
+//! | 2. copy, `Ready` | The new process reads the configuration, and receives the listeners. It receives a standalone node's stick table, or loads a cluster's table from the disk. It reserves threads and descriptors for step 7. The old one still relays, and records which sticks change. If the old one leads a Raft group, it then steps down. | the old one continues | a crash; the new one exits |
+//! | 3. pause | The old one stops its workers, and sends the changed sticks, groups, counters, and all sessions with their sockets, buffers and pipes. | the old one resumes | a crash; the new one exits |
+//! | 4. `Accepted` | The new one has built all sessions. | the old one resumes | the new one takes over |
+//! | 5. `Commit`, `Running` | The new one relays, and writes the PID file. The old one closes its copies of the sockets, and reports the new one to systemd as the main process. | a crash; the old one completes its files and exits | the new one continues |
+//! | 6. `Released` | The old one stops statistics, checks, saves and Raft, and sends their last state. If it hangs for 10 s, the new one kills it. | as in step 5 | the new one continues, with the saved health states |
+//! | 7. `Started` | The new one starts those parts, and replaces the control socket. The old one passes on late commands, and exits. | as in step 5 | the new one continues |
+//!
+//! After "a crash", connections are lost, and the next start finds the saved sticks. On a standalone node, clients that are
+//! new since step 5 are saved only in step 7. If the old process dies before it has reported the new one to systemd,
+//! systemd ends the whole service and starts it again. `tests/upgrade/crashes.rs` kills either process at every message.
 //!
 //! The new process probes connections to a dead server anew. For about a second, such a connection
 //! therefore keeps its client at that server again.

@@ -8,13 +8,44 @@
 //! - `Transitions::enter` sets `AloneWaiting` while it prepares the fallback table, before it sets
 //!   `Alone`.
 //! - `Context::phase_now` returns [`Phase::after_pause`] if the process was paused since the last
-//!   tick. It does not store that phase.
+//!   tick. It does not store that phase. A node that had lost its leader then makes new connections
+//!   wait for one again.
 //!
 //! A node that is upgraded while it is cut off can stay `Alone` for about 11 s after its link has
 //! returned. With a shorter `expiration`, the node can expire a stick that a peer is using, and
 //! give that client another server.
 //!
-//! `docs/ARCHITECTURE.md` has a diagram of the phases.
+//! ```text
+//!   start                                        start, and the last process was alone
+//!     │                                                          │
+//!     ▼              a lease          the log agrees             ▼
+//!  Starting ───────────────▶ CatchingUp ◀─────────────────── Resuming
+//!     │                          │ no other node has claims      │
+//!     │                          ▼                               │
+//!     │         ┌──────── Joined, Claiming ◀──────────┐          │ no leader, or no
+//!     │         │ no leader      │     ▲              │ a leader │ other node serves
+//!     │         │ ("assign")     │     │ a leader     │ answers, │
+//!     │         │     ("refuse") ▼     │ answers      │ and the  │
+//!     │         │               Refusing              │ log      │
+//!     │         ▼                                     │ agrees   │
+//!     └─────▶ Alone ──────────────────────────────────┘          │
+//!  no leader  ▲  ▲ │ the process was paused                      │
+//!             │  │ ▼                                             │
+//!             │ AloneWaiting ──▶ Claiming, if a leader answers   │
+//!             └──────────────────────────────────────────────────┘
+//! ```
+//!
+//! | phase | new connections | statuses of groups come from |
+//! | --- | --- | --- |
+//! | `Starting`, `CatchingUp` | wait | the log |
+//! | `Resuming`, `AloneWaiting` | wait | the node's own file, orders and checks |
+//! | `Joined` | use the replicated table | the log |
+//! | `Claiming` | use the replicated table, once the client's claim is in the log | the log |
+//! | `Alone` | use the node's own table | the node's own file, orders and checks |
+//! | `Refusing` | are reset | the log |
+//!
+//! An upgrade waits for no other node: `Starting` leads to `Joined`, and `Resuming` to `Alone`. If no leader answers,
+//! `CatchingUp` leads to `Alone` or `Refusing`, as `Joined` does.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
