@@ -120,7 +120,7 @@ pub struct AgreedGroup {
     /// Whether the group may get new clients. It must be Up, and configured on every member that
     /// the cluster considers present.
     pub takes_new: bool,
-    /// The group's share of new clients, relative to the other groups.
+    /// The group's share of the clients, relative to the other groups.
     pub weight: u32,
     /// Whether the group is a backup, which gets new clients only if no main group is available.
     pub backup: bool,

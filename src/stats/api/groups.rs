@@ -98,7 +98,7 @@ pub struct Group {
     pub status: Status,
     /// The reason for the group's status; empty if the group is Up.
     pub reason: String,
-    /// The group's share of new clients, relative to the other groups.
+    /// The group's share of the clients, relative to the other groups.
     pub weight: u32,
     /// Seconds until `slow_start` ends and the group gets its full share of new clients; null if
     /// the group is not in slow start.
