@@ -44,12 +44,12 @@ pub(crate) struct Rebalance {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum RebalanceStep {
-    Start(Rebalance),
+    Start(Box<Rebalance>),
     /// Starts a rebalance with `--group` or `--host`. An older process refuses this step, but would
     /// ignore a new field in `Start`, and move the clients of all groups.
     StartFor {
         groups: ChosenGroups,
-        options: Rebalance,
+        options: Box<Rebalance>,
     },
     Continue {
         run: u64,
@@ -59,6 +59,7 @@ pub(crate) enum RebalanceStep {
 impl RebalanceStep {
     /// Creates the first request for these arguments.
     pub fn first(options: Rebalance) -> RebalanceStep {
+        let options = Box::new(options);
         let groups = match (options.group.as_deref(), options.host.as_deref()) {
             (None, None) => return RebalanceStep::Start(options),
             (group, host) => ChosenGroups::new((group.unwrap_or_default(), host)),
