@@ -155,6 +155,29 @@ fn assert_known(cluster: &mut TestCluster, known: &[u32], nodes: &[usize]) {
 
 #[test]
 #[ignore = "takes long, needs root"]
+fn a_removed_node_does_not_claim_to_serve_clients() {
+    let mut cluster = TestCluster::started_with(ClusterConfig::new(&[1, 2, 3], 1), 3);
+    change_peers(&mut cluster, &[1, 2]);
+    let removed = cluster.node(3);
+    let log = &removed.process().log;
+    log.wait("the removal", |it| it.contains("has removed this node"));
+    log.wait("the lost leader", |it| {
+        it.contains("no leader of the stick")
+    });
+    let log = log.text();
+    let (_, since_removal) = log.split_once("has removed this node").unwrap();
+    let status = || removed.subcommand(&["status"]).text;
+    eventually("status says so", || status().contains("resets all clients"));
+    let explanation = removed.subcommand(&["explain", "192.0.2.7"]).text;
+    for text in [since_removal, &status(), &explanation] {
+        for claim in ["serves alone", "are served", "no_quorum"] {
+            assert!(!text.contains(claim), "{text}");
+        }
+    }
+}
+
+#[test]
+#[ignore = "takes long, needs root"]
 fn a_running_machine_of_a_pair_is_replaced() {
     for is_leader in [true, false] {
         let (mut cluster, known) = pair_with_clients();

@@ -45,6 +45,8 @@ struct Serving {
     has_lease: bool,
     quorum_lost: bool,
     no_quorum: String,
+    /// The reason why the cluster has removed or rejected the node, if it has.
+    barred: Option<String>,
     commit_latency: Latency,
     differences: Vec<String>,
 }
@@ -184,7 +186,9 @@ impl Serving {
             }
             .to_owned(),
         ];
-        if self.quorum_lost {
+        if self.barred.is_some() {
+            parts.push("resets all clients".to_owned());
+        } else if self.quorum_lost {
             let policy = escaped(&self.no_quorum);
             parts.push(format!("no leader answers (no_quorum = \"{policy}\")"));
         }

@@ -264,7 +264,9 @@ impl Statistics {
 
     fn cluster_note(&self) -> Option<String> {
         let (cluster, host) = (self.sources.cluster.as_ref()?, self.own_host()?);
-        Some(if cluster.node.phase().is_alone() {
+        Some(if cluster.node.stats().rejected.is_some() {
+            format!("this node ({host}) is outside the cluster, so ask another node")
+        } else if cluster.node.phase().is_alone() {
             format!("this node ({host}) serves alone, so all of this is its own view")
         } else {
             format!(

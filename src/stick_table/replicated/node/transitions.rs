@@ -207,7 +207,9 @@ impl Transitions {
         if phase.has_lost_quorum() && is_silent && !*has_warned {
             *has_warned = true;
             count(&self.cx.counters.quorum_losses);
-            let consequence = if phase == Phase::Alone {
+            let consequence = if self.cx.is_rejected(self.cx.runtime.boot_time()) {
+                "clients are reset, because the cluster has removed or rejected this node"
+            } else if phase == Phase::Alone {
                 "this node serves alone; known clients keep their groups, new ones get a group by hash \
                  (no_quorum = \"assign\")"
             } else {
