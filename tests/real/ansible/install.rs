@@ -238,10 +238,10 @@ impl Site {
 #[ignore = "needs ansible-core"]
 fn a_file_is_reloaded_once_and_a_second_run_changes_nothing() {
     let site = Site::standalone(1);
-    let (node, new) = (
-        &site.nodes[0],
-        site.settings.clone().group_set(0, "weight", 7),
-    );
+    let node = &site.nodes[0];
+    // The second group takes the new clients while the first is drained.
+    let new = site.settings.clone().group(1, site.block.backend(1));
+    let new = new.group_set(0, "weight", 7);
     expect(&site.install(&new, &["--check"]), 0, &[]);
     site.expect_files(&site.settings);
 
