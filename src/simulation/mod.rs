@@ -7,6 +7,11 @@
 //! two Raft logs, the proxy, the servers and the disks are models. One seed
 //! determines every random event. Raft's own guarantees are assumed here; the Raft crate has its
 //! own simulation.
+//!
+//! Of a node's parts, only `Proposer` reads a real clock itself, for its latency statistics and for
+//! gathering, which the simulation leaves out. Calls that block, such as operators' commands, sleep
+//! in real time. The simulation calls the `Synchronizer`, the `Voter` of the health checks and
+//! `Failover` directly, without their threads.
 
 mod clients; // simulated clients and their connections
 mod faults; // crashes, pauses and other faults of nodes and leaders
