@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use tcpffee_raft::ids::NodeId;
+use tcpffee_raft::ids::{Index, NodeId};
 
 use super::Phase;
 use super::context::Context;
@@ -27,6 +27,9 @@ const OPERATOR_TIMEOUT: Duration = Duration::from_secs(8);
 /// The maximum time to wait for all nodes to answer a question about their connections. The wait
 /// for a dead node ends earlier, when the leader unregisters it.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The maximum time that an import waits for this node to apply what the leader has applied.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The delay between two attempts to move a client, while the nodes are still checking for its
 /// connections.
@@ -219,13 +222,16 @@ impl Operators {
         }
         let mut results = vec![Ok(()); sticks.len()];
         let (mut waiting, mut deadline) = (Vec::from_iter(0..sticks.len()), None);
+        let mut last_index = Index::default();
         loop {
             for window in std::mem::take(&mut waiting).chunks(IMPORT_WINDOW) {
                 let ops = window.iter().map(|&at| Op::Import {
                     stick: sticks[at].clone(),
                     is_repeated: deadline.is_some(),
                 });
-                for (&at, outcome) in window.iter().zip(self.outcomes(ops.collect())?) {
+                let outcomes = self.outcomes_with_indexes(ops.collect())?;
+                for (&at, (index, outcome)) in window.iter().zip(outcomes) {
+                    last_index = last_index.max(index);
                     match outcome {
                         Outcome::Done | Outcome::Entry(_) => {}
                         Outcome::Fenced => waiting.push(at),
@@ -236,6 +242,11 @@ impl Operators {
                 }
             }
             if waiting.is_empty() {
+                if deadline.is_some() {
+                    // Wait for this node's replica. The import may have just stopped waiting for a silent
+                    // node, and `silent_nodes` must then name that node.
+                    wait_until(CATCH_UP_TIMEOUT, || self.cx.replica.applied() >= last_index);
+                }
                 return Ok(results);
             }
             let now = self.cx.runtime.running_time();
@@ -371,7 +382,17 @@ impl Operators {
 
     /// Proposes the operations in as few batches as possible, and blocks until it has the outcome
     /// of each.
-    pub fn outcomes(&self, mut ops: Vec<Op>) -> Result<Vec<Outcome>, &'static str> {
+    pub fn outcomes(&self, ops: Vec<Op>) -> Result<Vec<Outcome>, &'static str> {
+        let outcomes = self.outcomes_with_indexes(ops)?;
+        Ok(outcomes.into_iter().map(|(_, outcome)| outcome).collect())
+    }
+
+    /// Works like [`Operators::outcomes`], and adds the log index of each operation. The outcomes come
+    /// from the leader, so this node may not have applied those indexes yet.
+    fn outcomes_with_indexes(
+        &self,
+        mut ops: Vec<Op>,
+    ) -> Result<Vec<(Index, Outcome)>, &'static str> {
         if !ops.is_empty() && self.cx.phase_now().has_lost_quorum() {
             return Err("no leader of the cluster answers");
         }

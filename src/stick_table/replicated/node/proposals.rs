@@ -358,13 +358,17 @@ impl Proposer {
         Submission(receiver)
     }
 
-    /// Blocks until the next outcome of a submission arrives, and returns it. Returns `None` if the
-    /// proposal fails or `timeout` passes.
-    pub fn wait_for(&self, Submission(outcome): &Submission, timeout: Duration) -> Option<Outcome> {
+    /// Blocks until the next outcome of a submission arrives, and returns it with its log index.
+    /// Returns `None` if the proposal fails or `timeout` passes.
+    pub fn wait_for(
+        &self,
+        Submission(outcome): &Submission,
+        timeout: Duration,
+    ) -> Option<(Index, Outcome)> {
         let deadline = self.cx.runtime.running_time() + timeout;
         loop {
             match outcome.recv_timeout(POLL_INTERVAL) {
-                Ok((_, outcome)) => return Some(outcome),
+                Ok(outcome) => return Some(outcome),
                 Err(RecvTimeoutError::Timeout) if self.cx.runtime.running_time() < deadline => {}
                 Err(_) => return None,
             }
