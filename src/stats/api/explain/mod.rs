@@ -29,7 +29,7 @@ use crate::stats::request::{Query, Request};
 use crate::stats::response::Response;
 #[cfg(test)]
 use crate::stats::spec::document::{Busy, Refused};
-use crate::stick_table::{Cursor, Key};
+use crate::stick_table::{Cursor, Key, Refusal};
 use crate::util::counted;
 use forecast::{Forecast, Forecaster};
 use history::FormerGroup;
@@ -264,7 +264,8 @@ impl Statistics {
 
     fn cluster_note(&self) -> Option<String> {
         let (cluster, host) = (self.sources.cluster.as_ref()?, self.own_host()?);
-        Some(if cluster.node.stats().rejected.is_some() {
+        let is_rejected = cluster.node.refusal_of_all() == Some(Refusal::Rejected);
+        Some(if is_rejected {
             format!("this node ({host}) is outside the cluster, so ask another node")
         } else if cluster.node.phase().is_alone() {
             format!("this node ({host}) serves alone, so all of this is its own view")
