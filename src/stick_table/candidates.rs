@@ -53,7 +53,7 @@ pub(crate) fn candidates_for<'g>(
                 // A check that disables its group must not start a second writer from one node.
                 group.health.status_by_wrong_answers() == Status::Draining
             } else {
-                failure.is_some() && failed_connect_allows_backup(group, key)
+                failure.is_some() && failed_connect_allows_backup(group, key.ip.is_everybody())
             };
             match doubt {
                 _ if is_tried(group) => {}
@@ -216,8 +216,8 @@ fn best_fit(groups: &Groups, key: KeyRef<'_>) -> Fit {
 ///   second database server take writes.
 /// - The service uses `key = "everybody"` with `failback`. Testing whether the first server is back
 ///   would then reset all connections.
-fn failed_connect_allows_backup(group: &Group, key: KeyRef<'_>) -> bool {
-    let resets_to_return = group.settings.service.failback && key.ip.is_everybody();
+pub(crate) fn failed_connect_allows_backup(group: &Group, is_for_everybody: bool) -> bool {
+    let resets_to_return = group.settings.service.failback && is_for_everybody;
     !group.settings.has_deciding_check() && !resets_to_return
 }
 

@@ -41,8 +41,8 @@ pub(crate) mod tests;
 
 pub(crate) use balance::{possible_groups, successor};
 pub(crate) use candidates::{
-    awaits_first_checks, candidates_for, first_choice, is_only_choice, is_outranked,
-    is_refused_strictly, kept_group, pool_id,
+    awaits_first_checks, candidates_for, failed_connect_allows_backup, first_choice,
+    is_only_choice, is_outranked, is_refused_strictly, kept_group, pool_id,
 };
 pub use counts::Counts;
 pub(crate) use import::{ImportedStick, NotImported};

@@ -11,10 +11,12 @@ use serde_json::json;
 use super::Supervisor;
 use super::orders::Report;
 use super::receivers::Receivers;
+use crate::config::KeyType;
 use crate::control::Reply;
 use crate::control::chosen_groups::ChosenGroups;
 use crate::control::order::DrainedGroup;
 use crate::groups::{Group, Groups, Status, StickId};
+use crate::stick_table::failed_connect_allows_backup;
 use crate::util::clock::Millis;
 use crate::util::event_log::EventKind;
 use crate::util::joined;
@@ -51,6 +53,7 @@ impl Supervisor {
                 &services,
                 self.clock.now(),
             ),
+            key_type: self.environment.key_type,
             now: self.clock.now(),
         };
         if let Some(Report { text, lines }) = substitutes.refusal(&serving) {
@@ -88,6 +91,7 @@ struct Substitutes<'g> {
     groups: &'g Groups,
     drained: HashSet<StickId>,
     receivers: Receivers,
+    key_type: KeyType,
     now: Millis,
 }
 
@@ -166,8 +170,9 @@ impl Substitutes<'_> {
     /// before a backup, and a group that lists a client comes before one that does not.
     fn keeps_clients_from(&self, first: &Group, second: &Group) -> bool {
         let order = |it: &Group| (!it.settings.is_reserved(), it.backup_rank());
-        // After a failed connect, a client tries the backups of a group that has no health check.
+        let key = first.settings.service.client_key(self.key_type);
         let is_passed_over = self.receivers.is_unreachable(first)
+            && failed_connect_allows_backup(first, key.is_everybody())
             && first.settings.is_reserved() == second.settings.is_reserved();
         order(first) < order(second)
             && first.status() == Status::Up

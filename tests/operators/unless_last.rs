@@ -132,6 +132,17 @@ fn a_backup_counts_behind_a_dead_main_group_without_a_check() {
 }
 
 #[test]
+fn with_failback_for_everybody_a_backup_does_not_count_behind_a_dead_main_group() {
+    let mut scene = Scene::start(&web("key = 'everybody'\nfailback = true\n\
+         groups.b.portmap = '$b'\ngroups.c = { portmap = '$c', backup = true }"));
+    scene.stop_server("b");
+    refuses(&scene, "new clients would go to group web/b first");
+    scene.command("disable b");
+    drains(&scene);
+    assert_eq!(scene.ask(0, 5280), "c");
+}
+
+#[test]
 fn with_strict_clients_only_a_group_for_the_same_clients_counts() {
     let scene = Scene::start(&web(
         "strict_clients = true\ngroups.a.clients = ['192.0.2.0/24']\ngroups.b.portmap = '$b'\n\
