@@ -28,9 +28,6 @@ const OPERATOR_TIMEOUT: Duration = Duration::from_secs(8);
 /// for a dead node ends earlier, when the leader unregisters it.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The maximum time that an import waits for this node to apply what the leader has applied.
-const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
-
 /// The delay between two attempts to move a client, while the nodes are still checking for its
 /// connections.
 const PLACE_INTERVAL: Duration = Duration::from_millis(20);
@@ -245,7 +242,7 @@ impl Operators {
                 if deadline.is_some() {
                     // Wait for this node's replica. The import may have just stopped waiting for a silent
                     // node, and `silent_nodes` must then name that node.
-                    wait_until(CATCH_UP_TIMEOUT, || self.cx.replica.applied() >= last_index);
+                    wait_until(OPERATOR_TIMEOUT, || self.cx.replica.applied() >= last_index);
                 }
                 return Ok(results);
             }
