@@ -216,6 +216,9 @@ fn a_cluster_moves_only_clients_without_sessions_on_any_node() {
         String::from_iter((0..clients).map(|it| format!("{} {rest}\n", network::client(it))))
     };
     expect(&import(&state(&cluster, 1), lines(3, "1")), 0, &["3 new"]);
+    eventually("node 1 has applied its import", || {
+        export(&state(&cluster, 1)).len() == 3
+    });
     let (server, open) = connect(&cluster, 0, (2, 5280), Vec::new());
     assert_eq!(server, "1");
     let collector = cluster
