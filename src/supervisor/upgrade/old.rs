@@ -43,13 +43,14 @@ const LAST_ORDERS_TIMEOUT: Duration = Duration::from_secs(5);
 const LAST_ORDERS_POLL: Duration = Duration::from_millis(5);
 
 /// The earlier releases, each with the newest version of stick commands and snapshots that it reads.
-const STICK_FORMATS: [(&str, u16); 6] = [
+const STICK_FORMATS: [(&str, u16); 7] = [
     ("0.1.", 2),
     ("0.2.", 3),
     ("0.3.", 4),
     ("0.4.", 5),
     ("0.5.", 5),
     ("0.6.", 5),
+    ("0.7.", 5),
 ];
 /// The version in `STICK_FORMATS` from which a release reads the table that a node saves by itself.
 const SAVE_FORMAT: u16 = 3;

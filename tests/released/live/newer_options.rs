@@ -1,5 +1,5 @@
 //! A running release refuses the options that it lacks. Ignoring them would move or reset clients.
-//! This holds for 0.6.0 and older, so `.ci/released` must skip this file for a later release.
+//! This holds for 0.6.0 and older, so `.ci/released` skips this file for a later release.
 
 use super::released_program;
 use crate::operators::expect;
