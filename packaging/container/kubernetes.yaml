@@ -100,7 +100,7 @@ spec:
               app: tcpffee
       containers:
         - name: tcpffee
-          image: tcpffee:0.7.0
+          image: tcpffee:0.7.1
           securityContext:
             readOnlyRootFilesystem: true
             allowPrivilegeEscalation: false
