@@ -23,6 +23,7 @@ mod real;
 mod released;
 mod services;
 mod stats;
+mod stream_ends;
 mod udp;
 mod upgrade;
 

@@ -182,6 +182,9 @@ impl Probe<'_> {
             progress = connector::progress(socket, self.address, false);
             !matches!(progress, Progress::Pending)
         });
-        matches!(progress, Progress::Connected | Progress::ConnectedThenReset)
+        matches!(
+            progress,
+            Progress::Connected | Progress::ConnectedThenReset(_)
+        )
     }
 }

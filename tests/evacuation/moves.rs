@@ -8,13 +8,14 @@ use std::time::Duration;
 
 use super::far::FarClient;
 use super::load::{Load, send_and_end};
-use super::{BOTH_ENDS, ECHO, SERVER_6, Scene, VIRTUAL};
+use super::{BOTH_ENDS, ECHO, Ends, SERVER_6, Scene, VIRTUAL};
 use crate::operators::expect;
+use crate::stream_ends::{LARGE, Leaving, PAUSE, SMALL, Transfer, shorten_timers};
 use crate::support::client::{self, StreamEnd};
 use crate::support::cluster::{api, network};
 use crate::support::slow_disk::{HANGS, SlowDisk};
 use crate::support::wait::eventually_some;
-use crate::support::{eventually, scaled};
+use crate::support::{eventually, netns, scaled};
 
 /// Moves the address around the nodes under all kinds of load.
 fn go_round(scene: &Scene, load: Load, moves: usize) {
@@ -66,6 +67,39 @@ fn a_lost_end_of_a_handshake_or_of_a_stream_is_repeated() {
     half_open.shutdown(Shutdown::Write).unwrap();
     scene.evacuate(2, 1);
     assert_eq!(client::drain(&half_open).1, StreamEnd::Finished);
+}
+
+#[test]
+#[ignore = "takes long, needs root"]
+fn a_finished_stream_moves_before_and_after_its_sender_is_gone() {
+    let mut scene = Scene::new(2, "");
+    scene.change(|it| it.set("tcp_keepalive", 600));
+    let hosts = &scene.cluster.network;
+    for host in [&hosts.clients, &hosts.servers, scene.host(1), scene.host(2)] {
+        host.run(shorten_timers);
+    }
+    let scene = scene.start().with_keepalived(false);
+    let hosts = &scene.cluster.network;
+    // The clients' buffers are small, so the downloads wait in the proxy.
+    let small_buffers = || netns::sysctl("net.ipv4.tcp_rmem", "4096 32768 32768");
+    hosts.clients.run(small_buffers);
+    let download = |size, leaving| {
+        let Ends { client, server } = scene.open_from(scene.near(), BOTH_ENDS);
+        let start = move || Transfer::start([server.into(), client.into()], size, leaving);
+        hosts.servers.run(start)
+    };
+    let waiting = [Leaving::Closes, Leaving::ResetsAfterFin]
+        .map(|leaving| [SMALL, LARGE].map(|size| download(size, leaving)));
+    let delivered = download(1_000, Leaving::Closes);
+    // The first move's probes find that the servers have forgotten the closed connections.
+    for (from, to) in [(1, 2), (2, 1)] {
+        scene.cluster.sleep(PAUSE / 4);
+        scene.evacuate(from, to);
+    }
+    scene.cluster.sleep(PAUSE);
+    assert!(!delivered.is_reset());
+    waiting.iter().flatten().for_each(Transfer::expect_whole);
+    delivered.expect_whole();
 }
 
 #[test]

@@ -326,8 +326,8 @@ impl<T: Transport> Session<T> {
         match connector::progress(&target.socket, address, upstream.has_source(address)) {
             Progress::Pending => Ok(()),
             Progress::Connected => self.connected(cx, &upstream, started),
-            Progress::ConnectedThenReset => {
-                target.is_reset = true;
+            Progress::ConnectedThenReset(error) => {
+                target.note_pending_error(error);
                 self.connected(cx, &upstream, started)
             }
             Progress::Failed(fault) => self.address_failed(cx, &upstream, fault),

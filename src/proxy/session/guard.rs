@@ -31,9 +31,6 @@ use crate::util::clock::Millis;
 /// this node cannot confirm the client's stick. Between these bounds, the interval is a quarter of
 /// the wait so far.
 const PERMIT_POLL: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(250));
-/// How long a session waits to deliver its remaining bytes after one side has reset the connection,
-/// if it may not relay because this node cannot confirm the client's stick.
-const RESET_PATIENCE: Duration = Duration::from_secs(5);
 /// The first keep-alive probes of a worker's sessions are spread over this many milliseconds.
 const PROBE_SPREAD_MS: u32 = 128;
 
@@ -240,14 +237,13 @@ impl<T: Transport> Session<T> {
                 Ok(true)
             }
             Standing::Unknown => {
-                let waited = cx.now.since(*guard.halted_since.get_or_insert(cx.now));
-                if waited >= RESET_PATIENCE && self.transport.is_reset() {
-                    return Err(End::ClientReset);
+                let since = *guard.halted_since.get_or_insert(cx.now);
+                if let Some((deadline, end)) = T::reset_deadline(self, cx, since)
+                    && deadline <= cx.now
+                {
+                    return Err(end);
                 }
-                if waited >= RESET_PATIENCE && self.target.as_ref().is_some_and(|it| it.is_reset) {
-                    return Err(End::TargetReset);
-                }
-                let pause = (waited / 4).clamp(PERMIT_POLL.0, PERMIT_POLL.1);
+                let pause = (cx.now.since(since) / 4).clamp(PERMIT_POLL.0, PERMIT_POLL.1);
                 cx.reactor.arm_by(self.id, cx.now + pause);
                 Ok(false)
             }

@@ -87,6 +87,15 @@ pub trait Transport: Sized {
     }
     /// Returns whether a reset from the client has been seen.
     fn is_reset(&self) -> bool;
+    /// If one side has reset the connection, returns when and why the session ends if it delivers
+    /// nothing from the time `since` on.
+    fn reset_deadline(
+        _session: &Session<Self>,
+        _cx: &Context,
+        _since: Millis,
+    ) -> Option<(Millis, End)> {
+        None
+    }
     /// Returns the number of bytes sent to the target, and the number sent to the client.
     fn bytes(&self) -> (u64, u64);
     /// Returns the address and port of this host that the client has connected to.
@@ -214,6 +223,15 @@ enum AfterPause {
 pub enum Side {
     Client,
     Target,
+}
+
+impl Side {
+    fn other(self) -> Side {
+        match self {
+            Side::Client => Side::Target,
+            Side::Target => Side::Client,
+        }
+    }
 }
 
 /// One client's TCP connection or UDP session. `T` has the protocol-specific state.
@@ -369,7 +387,7 @@ impl<T: Transport> Session<T> {
     fn advance(&mut self, cx: &mut Context) -> Step {
         match self.state {
             State::Own(_) => T::advance(self, cx),
-            _ if self.transport.is_reset() => Err(End::ClientLeft),
+            _ if self.transport.is_reset() && self.transport.has_left() => Err(End::ClientLeft),
             // Check here whether the client has closed the connection, because nothing else reads
             // its socket during these pauses.
             State::Paused {

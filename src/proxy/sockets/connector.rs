@@ -19,8 +19,8 @@ pub enum Progress {
     Pending,
     Connected,
     /// The connect succeeded, but the target has already reset the connection. Bytes that it sent
-    /// before the reset can still be read.
-    ConnectedThenReset,
+    /// before the reset can still be read. The value is the socket's pending error.
+    ConnectedThenReset(Errno),
     Failed(Fault),
 }
 
@@ -153,7 +153,7 @@ pub fn progress(socket: &OwnedFd, target: SocketAddr, has_source: bool) -> Progr
         Ok(Ok(())) => Progress::Pending,
         // A reset during the handshake is reported as ECONNREFUSED, so these errors mean that the
         // handshake had succeeded.
-        Ok(Err(Errno::CONNRESET | Errno::PIPE)) => Progress::ConnectedThenReset,
+        Ok(Err(error @ (Errno::CONNRESET | Errno::PIPE))) => Progress::ConnectedThenReset(error),
         Ok(Err(error)) | Err(error) => Progress::Failed(Fault::of(error)),
     }
 }

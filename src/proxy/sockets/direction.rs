@@ -40,8 +40,8 @@ pub enum Flow {
     Open,
     /// The sender has ended its stream. The end is passed on once the buffered bytes are delivered.
     Finishing,
-    /// The sender has reset the connection. Buffered bytes are delivered before the receiver is
-    /// reset.
+    /// The sender has reset the connection, and all its bytes are read. Buffered bytes are still
+    /// delivered.
     Resetting,
     /// The direction is closed, and no more bytes will be relayed in it.
     Ended,
@@ -58,7 +58,7 @@ pub enum Pumped {
     /// the end of stream.
     Finished,
     /// The sender has reset the connection and all its bytes are delivered. The caller must now
-    /// reset the receiver.
+    /// pass on the reset, after the sender's FIN if that came first.
     Reset,
     /// The receiver has reset the connection. Nothing can be delivered any more.
     ReceiverReset,
@@ -317,7 +317,10 @@ impl Direction {
                     return Delivered::Part;
                 }
                 Err(error) => {
-                    to.fail(error);
+                    match self.buffer {
+                        Buffer::Piped(_) => to.fail(error),
+                        Buffer::Empty | Buffer::Bytes(_) => to.fail_send(error),
+                    }
                     return Delivered::Failed;
                 }
             }
@@ -340,7 +343,7 @@ impl Direction {
     }
 
     /// Splices bytes from the sender into a pipe. Returns false if the caller must copy instead:
-    /// the direction is not in splice mode, no pipe is available, or the splice moved nothing.
+    /// the direction is not in splice mode, no pipe is available, or the splice moved nothing or failed.
     ///
     /// An empty splice does not prove that the stream has ended, because a splice also returns 0 in
     /// front of an urgent byte.
@@ -380,9 +383,8 @@ impl Direction {
             }
             Err(error) => {
                 io.pipes.give_back(pipe);
-                self.flow = Flow::Resetting;
                 from.fail(error);
-                true
+                false
             }
         }
     }
@@ -509,7 +511,7 @@ impl Direction {
                     return 0;
                 }
                 Err(error) => {
-                    to.fail(error);
+                    to.fail_send(error);
                     return 0;
                 }
             }

@@ -7,8 +7,9 @@ use std::time::Duration;
 use mio::event::Event;
 use mio::unix::SourceFd;
 use mio::{Interest, Poll};
-use rustix::io::Errno;
-use rustix::net::sockopt;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::io::{Errno, ioctl_fionread};
+use rustix::net::{Shutdown, shutdown, sockopt};
 
 use super::pace::Pace;
 use crate::net::channel::{Descriptor, Incoming, Outgoing};
@@ -23,7 +24,7 @@ pub struct Stream {
     pub readable: bool,
     /// Whether the socket's send buffer may have room.
     pub writable: bool,
-    /// Whether the peer's end of stream has arrived. Unread bytes may still precede it.
+    /// Whether the peer's FIN or reset has arrived. Unread bytes may still precede it.
     pub end_in_sight: bool,
     /// Whether an urgent byte is in the receive queue. A short read then does not mean that the
     /// queue is empty.
@@ -34,8 +35,11 @@ pub struct Stream {
     /// Whether the peer has stopped responding, as detected by the kernel or by
     /// [`Stream::judge_peer`].
     pub is_lost: bool,
-    /// Whether the peer's end of stream arrived on another machine before an evacuation. The
-    /// recreated socket cannot report it.
+    /// Whether the peer's FIN has arrived before any reset, so that its stream is complete. The
+    /// socket itself cannot report that after a reset or an evacuation.
+    ///
+    /// A read that returns 0 is no proof of a FIN, because reads also do that after a reset. The
+    /// proof is a read-closed event without an error, or EPIPE as the socket's pending error.
     pub has_ended: bool,
     nagle: Nagle,
     /// Whether this is a Unix socket. Such a socket cannot send a reset and needs no keep-alive.
@@ -63,6 +67,8 @@ enum Nagle {
 const MIN_UNANSWERED: u32 = 3;
 /// The number of retransmissions that take Linux at least 100 s.
 const RETRANSMITS_IN_100_S: u8 = 9;
+/// A peer with this many unread bytes in our socket may be blocked in a write.
+const BLOCKED_BYTES: u64 = 16 * 1024;
 
 /// Whether the peer of a TCP connection still acknowledges data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -155,6 +161,47 @@ impl Stream {
         }
     }
 
+    /// Returns how long ago the kernel last sent new bytes to the peer. Returns `None` for a Unix
+    /// socket, and while the kernel only repeats bytes.
+    pub fn time_since_delivery(&self) -> Option<Duration> {
+        let info = sys::tcp_info(&self.socket).ok()?;
+        let is_repeating = info.tcpi_unacked > 0 && info.tcpi_backoff > 0;
+        (!is_repeating).then(|| Duration::from_millis(info.tcpi_last_data_sent.into()))
+    }
+
+    /// Returns whether the peer has sent so many unread bytes that it may be blocked in a write.
+    pub fn may_be_blocked(&self) -> bool {
+        ioctl_fionread(&self.socket).is_ok_and(|unread| unread >= BLOCKED_BYTES)
+    }
+
+    /// Returns whether the peer has reset the connection or vanished before the end of its stream.
+    pub fn is_cut(&self) -> bool {
+        self.is_reset && !self.has_ended
+    }
+
+    /// Returns whether this peer, which is gone, had closed normally, and only a probe has found
+    /// it gone. Keep-alive probes are sent after `probe_after` of silence.
+    pub fn has_left_quietly(&self, probe_after: Duration) -> bool {
+        let was_probed = || {
+            // An evacuation sends a probe at once. Its reset is the new socket's only segment.
+            sys::tcp_info(&self.socket).is_ok_and(|it| it.tcpi_segs_in <= 1)
+                || sys::peer_state(&self.socket).is_ok_and(|it| it.silent >= probe_after / 2)
+        };
+        self.has_ended && was_probed() && sys::unsent_bytes(&self.socket).is_ok_and(|it| it == 0)
+    }
+
+    /// Shuts down the socket's write side, which sends a FIN. Returns false if the peer has reset
+    /// the connection.
+    pub fn end_stream(&mut self) -> bool {
+        let is_sent = shutdown(&self.socket, Shutdown::Write).is_ok();
+        if !is_sent {
+            self.is_reset = true;
+            self.readable = true;
+            self.read_error();
+        }
+        is_sent
+    }
+
     /// Marks the socket as readable and writable, so that the relay tries both even without an
     /// event.
     pub fn expect_more(&mut self) {
@@ -201,18 +248,62 @@ impl Stream {
         );
     }
 
-    /// Updates the socket's readiness flags from an event.
+    /// Records that a `send` has failed with `error`. The first failed `send` on a TCP socket
+    /// returns the pending error; every later one returns EPIPE, which then proves nothing.
+    ///
+    /// Do not use this for a splice, which drops the pending error if it has moved some bytes.
+    pub fn fail_send(&mut self, error: Errno) {
+        // A send on a Unix socket always fails with EPIPE, and leaves the pending error in place.
+        if self.is_reset || (self.is_unix && !self.is_closed_without_error()) {
+            self.fail(error);
+        } else {
+            self.note_pending_error(error);
+        }
+    }
+
+    /// Records the socket's pending error (SO_ERROR), which the kernel reports only once. The error
+    /// is EPIPE if the peer's FIN came before its reset.
+    pub fn note_pending_error(&mut self, error: Errno) {
+        // A lost peer's stream may have been cut here already, even if the peer returns to finish it.
+        self.has_ended |= error == Errno::PIPE && !self.is_lost;
+        self.fail(error);
+    }
+
+    fn read_error(&mut self) {
+        if let Ok(Err(error)) = sockopt::socket_error(&self.socket) {
+            self.note_pending_error(error);
+        }
+    }
+
+    fn is_closed_without_error(&self) -> bool {
+        let mut polled = [PollFd::new(&self.socket, PollFlags::RDHUP)];
+        let is_polled = poll(&mut polled, Some(&Timespec::default())).is_ok();
+        is_polled && polled[0].revents() & (PollFlags::RDHUP | PollFlags::ERR) == PollFlags::RDHUP
+    }
+
+    /// Updates a connected socket's state from an event, and reads its error if it has one.
     pub fn note(&mut self, event: &Event) {
+        self.note_readiness(event);
+        if event.is_error() {
+            self.read_error();
+        }
+    }
+
+    /// Updates the socket's flags from an event. An error stays pending, so that the check of a
+    /// connect can read it.
+    pub fn note_readiness(&mut self, event: &Event) {
         self.readable |= event.is_readable() || event.is_read_closed();
         self.writable |= event.is_writable();
         self.end_in_sight |= event.is_read_closed();
         self.urgent |= event.is_priority();
         if event.is_error() {
-            // Mark the socket as ready, so that the next read or write returns the error.
+            // Mark the socket as ready, so that the relay reads the last bytes and stops writing.
             self.is_reset = true;
             self.readable = true;
             self.writable = true;
         }
+        // A reset closes the reading side too.
+        self.has_ended |= event.is_read_closed() && !self.is_reset;
     }
 
     /// Registers the socket with the event loop for edge-triggered events, or changes its

@@ -10,11 +10,12 @@ use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use crate::stream_ends::{self, LARGE, Leaving, PAUSE, Rig, SMALL, Transfer, Way};
 use crate::support::bulk::Pattern;
 use crate::support::cluster::{ClientLoad, ClusterConfig, TestCluster, network};
 use crate::support::proxy::binary;
 use crate::support::udp::{UdpClient, UdpServer};
-use crate::support::{Traffic, cannot_run, client, eventually};
+use crate::support::{Traffic, cannot_run, client, eventually, netns};
 
 const GROUPS: u32 = 4;
 const DRAINED: u32 = 3;
@@ -151,4 +152,20 @@ fn a_cluster_is_upgraded_node_by_node_and_cuts_nothing() {
         &nodes,
         [&released_program(), binary()],
     );
+}
+
+#[test]
+#[ignore = "needs the released program, and root"]
+fn a_finished_stream_that_the_release_has_begun_outlasts_a_pause() {
+    netns::in_new_namespace(|| {
+        stream_ends::shorten_timers();
+        // The release would give up 5 s after its first probe, so the upgrade comes first.
+        let mut rig = Rig::of_program(&released_program(), |it, _| it.set("tcp_keepalive", 10));
+        let transfers = [Way::Download, Way::Upload]
+            .map(|way| [SMALL, LARGE].map(|size| rig.transfer(way, size, Leaving::Closes)));
+        rig.proxy.state().install(binary());
+        rig.proxy.upgrade();
+        std::thread::sleep(2 * PAUSE);
+        transfers.iter().flatten().for_each(Transfer::expect_whole);
+    });
 }

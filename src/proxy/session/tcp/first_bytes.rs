@@ -67,6 +67,7 @@ impl Session<Tcp> {
             let room = MAX_HEADER_BYTES.saturating_sub(received.len());
             let buffer = &mut cx.buffers.bytes[..room];
             match recv(&self.transport.client.socket, buffer, RecvFlags::empty()) {
+                Ok((0, _)) if self.transport.client.is_cut() => return Err(End::ClientLeft),
                 Ok((0, _)) if self.may_lack_header() => return self.after_header(cx),
                 Ok((0, _)) if is_first => return Err(End::ClientLeft),
                 Ok((0, _)) => {
@@ -184,6 +185,7 @@ impl Session<Tcp> {
             }
             let buffer = &mut cx.buffers.bytes[..missing.min(BUFFER_BYTES)];
             match recv(&self.transport.client.socket, buffer, RecvFlags::empty()) {
+                Ok((0, _)) if self.transport.client.is_cut() => return Err(End::ClientLeft),
                 Ok((0, _)) => has_ended = true,
                 Ok((len, _)) => {
                     let bytes = &cx.buffers.bytes[..len];

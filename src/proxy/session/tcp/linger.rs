@@ -64,7 +64,9 @@ impl Session<Tcp> {
 
     pub(super) fn normal_end(&self) -> End {
         match &self.state {
-            State::Own(Stage::Relaying(relay)) if relay.first_finished == Some(Side::Client) => {
+            State::Own(Stage::Relaying(relay) | Stage::Flushing(relay, _))
+                if relay.first_finished == Some(Side::Client) =>
+            {
                 End::ClientFinished
             }
             _ => End::TargetFinished,

@@ -61,8 +61,7 @@ pub enum Stage {
     FirstMessage { deadline: Millis },
     /// The target is connected, and bytes are relayed.
     Relaying(Relay),
-    /// One side has reset the connection. The other side receives the remaining bytes, and is then
-    /// reset too.
+    /// One side has reset the connection, and the kernel delivers its last bytes to the other side.
     Flushing(Relay, Box<Flush>),
 }
 
@@ -85,8 +84,7 @@ pub struct Relay {
     reception: Reception,
 }
 
-/// The state of a connection that waits for the kernel to deliver its last bytes before it passes
-/// on a reset.
+/// The state of a connection that waits for the kernel to deliver its last bytes after a reset.
 #[derive(Clone, Copy, Debug, serde::Serialize, serde::Deserialize)]
 pub struct Flush {
     /// The side that has not reset the connection, and still receives the last bytes.
@@ -161,10 +159,15 @@ impl Session<Tcp> {
     }
 
     pub(super) fn target_event(&mut self, cx: &mut Context, event: &Event) -> Step {
+        let is_connected = Tcp::is_established(self);
         let Some(target) = &mut self.target else {
             return Ok(());
         };
-        target.note(event);
+        if is_connected {
+            target.note(event);
+        } else {
+            target.note_readiness(event);
+        }
         if target.end_in_sight || target.is_reset {
             // The server has closed this connection, so stop tying the client's next connections to
             // this server's address.
@@ -215,11 +218,11 @@ impl Transport for Tcp {
         !self.to_target.buffered().is_empty()
     }
 
-    /// Returns whether the client has reset the connection, or has closed it without sending
-    /// anything.
+    /// Returns whether the client has cut its stream with a reset, or has closed the connection
+    /// without sending anything.
     fn has_left(&self) -> bool {
         let flags = RecvFlags::PEEK | RecvFlags::DONTWAIT;
-        self.client.is_reset
+        self.client.is_cut()
             || (!self.has_data()
                 && match recv(&self.client.socket, &mut [0; 1][..], flags) {
                     Ok((length, _)) => length == 0,
@@ -233,6 +236,14 @@ impl Transport for Tcp {
 
     fn is_reset(&self) -> bool {
         self.client.is_reset
+    }
+
+    fn reset_deadline(
+        session: &Session<Tcp>,
+        cx: &Context,
+        since: Millis,
+    ) -> Option<(Millis, End)> {
+        Some(session.survivor_deadline(cx, session.survivor()?, since))
     }
 
     fn bytes(&self) -> (u64, u64) {

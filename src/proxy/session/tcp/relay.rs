@@ -6,8 +6,6 @@
 
 use std::time::Duration;
 
-use rustix::net::{Shutdown, shutdown};
-
 use crate::proxy::End;
 use crate::proxy::session::{Session, Side, State, Step, Transport};
 use crate::proxy::sockets::direction::{Flow, Io, Pumped};
@@ -17,7 +15,6 @@ use crate::proxy::worker::Context;
 use crate::proxy::worker::arena::Subject;
 use crate::util::clock::Millis;
 
-use super::flush::RESET_PATIENCE;
 use super::{Relay, Stage, Tcp};
 
 /// The age of a connection at which keep-alive is enabled on the target's socket. Most connections
@@ -67,7 +64,7 @@ impl Session<Tcp> {
             cx.counters().buffer_pressure.add(1);
         }
         let has_moved = self.count_bytes(bytes_before);
-        let is_reset = self.is_reset();
+        let is_reset = self.survivor().is_some();
         let State::Own(Stage::Relaying(relay)) = &mut self.state else {
             return Ok(());
         };
@@ -98,10 +95,14 @@ impl Session<Tcp> {
             Outcome::Waits => {}
         }
         self.watch_writable(cx)?;
+        if is_reset {
+            self.release_gone_server(cx);
+            self.drop_unix_answers(cx);
+        }
         if has_ended || is_reset {
             self.arm_relay_timer(cx);
         }
-        if has_moved || has_ended {
+        if has_moved || has_ended || is_reset {
             self.arm_peer_check(cx);
         }
         Ok(())
@@ -141,6 +142,7 @@ impl Session<Tcp> {
                 target.expect_more();
             }
             self.relay(cx)?;
+            self.note_slow_delivery(now);
         }
         self.watch_reception(cx, None);
         let (timeout, is_probing) = (self.timeout(cx), self.is_probing());
@@ -155,17 +157,12 @@ impl Session<Tcp> {
                 let _ = listener::set_keepalive(&target.socket, config.tcp_keepalive);
             }
         }
-        let patience = listener::longest_silence(config.tcp_keepalive);
         if let Some((deadline, end)) = timeout
             && deadline <= now
         {
             return Err(end);
         }
-        // Allow more silence if this machine was recently frozen, because the kernel counts the
-        // freeze as silence of the peers.
-        let pause = cx.shared.clock.recent_pause(patience);
-        let paused = pause.map_or(Duration::ZERO, |pause| pause.length);
-        match self.judge_peers(patience + paused) {
+        match self.judge_peers(cx) {
             PeerStatus::Lost => return self.relay(cx),
             PeerStatus::Pending => self.arm_peer_check(cx),
             PeerStatus::Settled => {}
@@ -188,27 +185,40 @@ impl Session<Tcp> {
         let State::Own(Stage::Relaying(relay)) = &self.state else {
             return None;
         };
-        let config = self.config();
         let since = relay.last_activity;
-        let reset = relay.reset_since.map(|reset| {
-            let survivor = if self.transport.client.is_reset {
-                Side::Target
-            } else {
-                Side::Client
-            };
-            (since.max(reset) + RESET_PATIENCE, self.reset_end(survivor))
-        });
+        let reset = (self.survivor().zip(relay.reset_since))
+            .map(|(survivor, reset)| self.survivor_deadline(cx, survivor, since.max(reset)));
         let is_half_closed = self.transport.to_target.flow == Flow::Ended
             || self.transport.to_client.flow == Flow::Ended;
+        earlier(reset, self.idle_deadline(cx, since, is_half_closed))
+    }
+
+    /// Returns when and why `idle_timeout` or `half_closed_timeout` ends this connection, if no
+    /// byte moves from the time `since` on.
+    pub(super) fn idle_deadline(
+        &self,
+        cx: &Context,
+        since: Millis,
+        is_half_closed: bool,
+    ) -> Option<(Millis, End)> {
+        let config = self.config();
         let half_closed =
             is_half_closed.then(|| (since + config.half_closed_timeout, End::HalfClosedTimeout));
         let idle = config
             .idle_timeout
             .map(|idle| (self.share_activity(cx, since) + idle, End::IdleTimeout));
-        [reset, half_closed, idle]
-            .into_iter()
-            .flatten()
-            .min_by_key(|(deadline, _)| *deadline)
+        earlier(half_closed, idle)
+    }
+
+    /// Counts it as activity if the kernel has sent more of a finished stream. A slow receiver can
+    /// need longer than a timeout for the bytes that the relay has already written.
+    fn note_slow_delivery(&mut self, now: Millis) {
+        let sides = [Side::Client, Side::Target].into_iter();
+        let receivers = sides.filter(|it| self.is_finished(it.other()));
+        let pauses = receivers.filter_map(|it| self.stream(it)?.time_since_delivery());
+        if let (Some(pause), State::Own(Stage::Relaying(relay))) = (pauses.min(), &mut self.state) {
+            relay.last_activity = relay.last_activity.max(now - pause);
+        }
     }
 
     /// Arms the timer for enabling keep-alive or for the next timeout, whichever comes first.
@@ -292,14 +302,14 @@ impl Session<Tcp> {
         }
     }
 
-    /// Returns whether the client or the target has reset the connection.
-    fn is_reset(&self) -> bool {
-        self.transport.client.is_reset || self.target.as_ref().is_some_and(|target| target.is_reset)
-    }
-
-    /// Marks each peer as lost that has not responded for `patience`. Returns the worse of the two
+    /// Marks each peer as lost that has not responded for too long. Returns the worse of the two
     /// peers' statuses.
-    fn judge_peers(&mut self, patience: Duration) -> PeerStatus {
+    pub(super) fn judge_peers(&mut self, cx: &Context) -> PeerStatus {
+        let silence = listener::longest_silence(self.config().tcp_keepalive);
+        // Allow more silence if this machine was recently frozen, because the kernel counts the
+        // freeze as silence of the peers.
+        let pause = cx.shared.clock.recent_pause(silence);
+        let patience = silence + pause.map_or(Duration::ZERO, |pause| pause.length);
         let client = self.transport.client.judge_peer(patience);
         let target = self.target.as_mut();
         let target = target.map_or(PeerStatus::Settled, |target| target.judge_peer(patience));
@@ -307,15 +317,7 @@ impl Session<Tcp> {
     }
 }
 
-impl Stream {
-    /// Shuts down the socket's write side, which sends a FIN. Returns false if the peer has reset
-    /// the connection.
-    fn end_stream(&mut self) -> bool {
-        let is_sent = shutdown(&self.socket, Shutdown::Write).is_ok();
-        if !is_sent {
-            self.is_reset = true;
-            self.readable = true;
-        }
-        is_sent
-    }
+/// Returns the earlier of two deadlines, with its end reason.
+fn earlier(one: Option<(Millis, End)>, other: Option<(Millis, End)>) -> Option<(Millis, End)> {
+    one.into_iter().chain(other).min_by_key(|(at, _)| *at)
 }
