@@ -67,6 +67,7 @@ fn a_waiting_download_frees_its_slot_but_a_drain_waits_for_it() {
 #[ignore = "takes long, needs root"]
 fn a_client_leaves_a_dead_server_and_still_gets_its_waiting_downloads() {
     in_new_namespace(|| {
+        let checked = TcpListener::bind(("0.0.0.0", CHECKED_PORT)).unwrap();
         let rig = Rig::start(|it, block| {
             it.set("tcp_keepalive", 600) // only the probes for a failing server find it gone
                 .ports(&[TCP_PORT])
@@ -75,7 +76,6 @@ fn a_client_leaves_a_dead_server_and_still_gets_its_waiting_downloads() {
                 .group(1, block.backend(1))
                 .group_set(1, "backup", true)
         });
-        let checked = Backend::closing("checked", rig.block.backend(0), &[CHECKED_PORT]);
         let _backup = Backend::echo("backup", rig.block.backend(1), &[TCP_PORT]);
         let waiting = [SMALL, LARGE].map(|size| rig.transfer(Way::Download, size, Leaving::Closes));
         let mark = rig.proxy.log.mark();
