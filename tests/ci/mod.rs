@@ -1,4 +1,5 @@
-//! `.ci/parts` and `.ci/stages`, which run the parts of `.ci/long` and report their results.
+//! `.ci/parts` and `.ci/stages`, which run the parts of `.ci/long` and report their results, and the
+//! folders of the guest in `.ci/debian-kernel`.
 
 use std::fs;
 use std::process::Command;
@@ -148,5 +149,23 @@ fn the_report_shows_a_panic_that_a_long_log_follows() {
             assert!(report.contains(text), "{report}");
         }
         assert!(!report.contains("a::good"), "{report}");
+    }
+}
+
+#[test]
+#[ignore = "needs root"]
+fn the_guest_finds_a_clone_below_its_own_mounts() {
+    // The first mount keeps the clone off the machine's own folder.
+    const GUEST: &str = r#"
+        script=$(<.ci/guest-folders) clone="$0/a folder/clone"
+        mount -t tmpfs tmpfs "$0" && mkdir -p "$clone" && cd "$clone" &&
+            echo "$script" >script && touch "$0/hidden" &&
+            . ./script && test -e "$clone/script" -a ! -e "$0/hidden" && mktemp
+    "#;
+    for folder in ["/var/tmp", "/run"] {
+        let mut guest = Command::new("unshare");
+        guest.args(["--mount", "bash", "-c", GUEST, folder]);
+        let output = guest.output().unwrap();
+        assert!(output.stdout.starts_with(b"/var/tmp/tmp."), "{output:?}");
     }
 }
