@@ -86,6 +86,16 @@ fn servers(cluster: &TestCluster) -> Vec<String> {
     (0..CLIENTS).map(server).collect()
 }
 
+/// While a pair is split, both nodes have the address. Each announcement then moves the clients to
+/// the announcing node, which resets their connections.
+#[test]
+fn the_address_is_announced_every_five_seconds_and_after_a_split() {
+    let text = include_str!("../../packaging/examples/keepalived.conf");
+    for line in ["garp_master_refresh 5 ", "higher_prio_send_advert "] {
+        assert!(text.lines().any(|it| it.trim().starts_with(line)), "{line}");
+    }
+}
+
 #[test]
 #[ignore = "takes long, needs root"]
 fn the_virtual_ip_leaves_a_killed_node_and_clients_keep_their_servers() {
