@@ -18,7 +18,6 @@ data:
     bind_addr = "0.0.0.0"
     ports = 5280
     expiration = "5m"
-    shutdown_grace = 1    # a restart refuses new clients for a second at most
     discover = "servers"
     healthchecks = [{}]
     stats_bind_socket = "0.0.0.0:2340"

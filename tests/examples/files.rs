@@ -36,12 +36,13 @@ fn every_example_file_keeps_a_restart_short() {
     assert!(files.len() >= 25, "only {} files were found", files.len());
     for (place, text) in files {
         let table: toml::Table = text.parse().unwrap();
-        let expected: toml::Value = if place == "docs/PAIR.md" {
-            0.5.into()
-        } else {
-            1.into()
+        let expected: Option<toml::Value> = match &*place {
+            "docs/PAIR.md" => Some(0.5.into()),
+            // A pod has left its Service when it stops, so it refuses nobody while it waits.
+            "kubernetes.yaml" => None,
+            _ => Some(1.into()),
         };
         let found = table.get("shutdown_grace");
-        assert_eq!(found, Some(&expected), "{place}:\n{text}");
+        assert_eq!(found, expected.as_ref(), "{place}:\n{text}");
     }
 }
