@@ -136,10 +136,19 @@ impl Supervisor {
                     .err(),
             );
         }
-        diff.needs_restart
-            .iter()
-            .map(|change| format!("{change}: needs a restart"))
-            .collect()
+        let mut reasons = Vec::new();
+        for change in &diff.needs_restart {
+            // `install-config.yml` looks for lines with this ending, so advice gets its own line.
+            reasons.push(format!("{change}: needs a restart"));
+            let key = change.key.as_str();
+            if self.mode.cluster().is_some() && ["key", "key_ipv6_prefix"].contains(&key) {
+                reasons.push(format!(
+                    "all nodes must restart at once, because nodes that differ in {key} reject \
+                     each other"
+                ));
+            }
+        }
+        reasons
     }
 
     /// Returns a line for each setting that a reload to `new` changes, and for changed peer secrets.

@@ -2,10 +2,33 @@
 
 use std::time::{Duration, Instant};
 
+use crate::layouts::{Site, in_both_layouts};
+use crate::services::cluster::config;
 use crate::support::cluster::{ClientLoad, Outcome, TestCluster, api, network};
 use crate::support::eventually;
 
 const ALL: [usize; 3] = [1, 2, 3];
+
+in_both_layouts! {
+    a_new_key_needs_a_restart_of_all_nodes,
+}
+
+fn a_new_key_needs_a_restart_of_all_nodes(mut site: Site) {
+    const FILE: &str = "ports = 5290\nservers = '$0'\n";
+    site.start(FILE);
+    for (line, is_shared) in [
+        ("key = 'tls-server-name'", true),
+        ("key_ipv6_prefix = 64", true),
+        ("raft_heartbeat = 0.06", false),
+    ] {
+        let new = config(site.peers, &format!("{FILE}{line}"));
+        let text = site.cluster.node_mut(1).reload(&new).text;
+        // `install-config.yml` relies on the end of this line.
+        assert!(text.contains(": needs a restart\n"), "{text}");
+        let has_advice = text.contains("all nodes must restart at once");
+        assert_eq!(has_advice, is_shared && !site.peers.is_empty(), "{text}");
+    }
+}
 
 #[test]
 #[ignore = "takes long, needs root"]
