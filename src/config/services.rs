@@ -86,20 +86,8 @@ pub(super) fn read(top: &Table<'_>, env: &Environment) -> Option<ProcessSettings
         let is_for_everybody = it.key.as_ref().is_some_and(ClientKey::is_everybody);
         has_ports(&it.name.as_deref()) && it.sticky && !is_for_everybody
     }));
-    let lacking = Vec::from_iter(
-        expiring
-            .iter()
-            .filter(|it| !it.0.has_expiration)
-            .map(|it| it.1),
-    );
-    if let Some(&first) = lacking.first() {
-        let table = if lacking.len() == expiring.len() {
-            top
-        } else {
-            first
-        };
-        let expected = "a line such as expiration = 10, or sticky = false to balance each connection by itself";
-        table.missing("expiration", expected);
+    for (service, table) in expiring.iter().filter(|(it, _)| !it.has_expiration) {
+        report_missing_expiration(table, service, &services[0].0);
     }
     // If the top level has no `expiration`, give it the longest `expiration` of all services. It
     // needs a value because sticks of removed services expire after the top level's `expiration`.
@@ -165,6 +153,18 @@ fn named_tables<'a>(top: &Table<'a>) -> Vec<(Option<&'a str>, Table<'a>)> {
         Some((Some(name), table.with_defaults(top, is_inherited)))
     };
     members.into_iter().filter_map(read).collect()
+}
+
+fn report_missing_expiration(table: &Table<'_>, service: &ServiceSettings, top: &ServiceSettings) {
+    let place = match service.name {
+        None => "",
+        Some(_) if top.sticky => " in this service",
+        Some(_) => " in this service (it is not inherited)",
+    };
+    let expected = format!(
+        "a line such as expiration = 10, or sticky = false{place} to balance each connection by itself"
+    );
+    table.missing("expiration", expected);
 }
 
 fn warn_of_unused(top: &Table<'_>) {

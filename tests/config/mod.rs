@@ -11,6 +11,7 @@ mod groups_and_peers;
 pub mod load;
 mod malformed;
 pub mod man;
+mod missing_keys;
 mod protocol_checks;
 mod reference;
 mod slips;
