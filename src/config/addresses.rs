@@ -389,7 +389,7 @@ pub fn network(text: &str) -> Result<IpNetwork, String> {
     }
 }
 
-fn family_bits(address: IpAddr) -> u8 {
+pub(super) fn family_bits(address: IpAddr) -> u8 {
     if address.is_ipv4() { 32 } else { 128 }
 }
 
@@ -400,7 +400,7 @@ fn masked(address: IpAddr, prefix: u8) -> IpAddr {
     from_bits(bits(address) & mask, address.is_ipv4())
 }
 
-fn bits(ip: IpAddr) -> u128 {
+pub(super) fn bits(ip: IpAddr) -> u128 {
     match ip {
         IpAddr::V4(v4) => u128::from(u32::from(v4)),
         IpAddr::V6(v6) => u128::from(v6),

@@ -212,13 +212,14 @@ pub(super) fn element_with_address<'a>(top: &Table<'a>, ip: IpAddr) -> Option<En
 
 impl Value for Vec<IpNetwork> {
     fn read(entry: &Entry<'_>) -> Option<Vec<IpNetwork>> {
-        Some(read_without_duplicates(entry, "network", |element| {
-            let network = addresses::network(element.text()?);
-            network
-                .map_err(|expected| element.reject_for(expected))
-                .ok()
-        }))
+        Some(read_without_duplicates(entry, "network", read_network))
     }
+}
+
+pub(super) fn read_network(element: &Entry<'_>) -> Option<IpNetwork> {
+    addresses::network(element.text()?)
+        .map_err(|expected| element.reject_for(expected))
+        .ok()
 }
 
 /// Reads `bind_source`: the source addresses for connections to targets.

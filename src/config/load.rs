@@ -17,8 +17,9 @@ use super::unknown_names::report_unknown_keys;
 use super::{services, slips, text};
 use crate::util::read_at_most;
 
-/// The maximum size of a configuration file or a PEM file.
-pub const MAX_FILE_BYTES: u64 = 4 << 20;
+/// The maximum size of a configuration file. It has room for the longest `allow` and `deny`
+/// together, with 40 bytes for each network.
+pub const MAX_FILE_BYTES: u64 = 16 << 20;
 
 /// Files up to this size are searched for all their syntax errors. For larger files, only the first
 /// error is reported.
@@ -100,13 +101,13 @@ fn read_bytes(path: &Path) -> Result<Vec<u8>, String> {
     }
     let bytes = read_at_most(file, MAX_FILE_BYTES + 1).map_err(unreadable)?;
     match bytes.len() as u64 > MAX_FILE_BYTES {
-        true => Err(too_large()),
+        true => Err(too_large(MAX_FILE_BYTES)),
         false => Ok(bytes),
     }
 }
 
-pub(super) fn too_large() -> String {
-    let mib = MAX_FILE_BYTES >> 20;
+pub(super) fn too_large(max_bytes: u64) -> String {
+    let mib = max_bytes >> 20;
     format!("is larger than {mib} MiB, expected a smaller file")
 }
 
@@ -129,7 +130,7 @@ pub(super) fn load_with(
     unusable_program: Severity,
 ) -> Result<Checked, Problems> {
     if text.len() as u64 > MAX_FILE_BYTES {
-        return Err(Problem::of_file(file, too_large()).into());
+        return Err(Problem::of_file(file, too_large(MAX_FILE_BYTES)).into());
     }
     if text.trim_start_matches('\u{feff}').trim().is_empty() {
         let sentence = "is empty; at least ports, expiration and servers (or groups) are needed";

@@ -1,7 +1,7 @@
 //! Validates the settings of one service that depend on each other. The module `checks` does this
 //! for the settings of the process.
 
-use std::net::Ipv6Addr;
+use std::net::{Ipv4Addr, Ipv6Addr};
 use std::time::Duration;
 
 use super::addresses::{IpNetwork, show_ports};
@@ -110,23 +110,21 @@ pub(super) fn warn_of_replaced_access_lists(
     config: &ServiceSettings,
     top: &ServiceSettings,
 ) {
-    let has = |list: &[IpNetwork], network: &IpNetwork| list.iter().any(|it| it.covers(network));
     let gets_in = |network: &&IpNetwork| {
-        let overlaps = |it: &IpNetwork| it.covers(network) || network.covers(it);
-        !has(&config.deny, network)
-            && (config.allow.is_empty() || config.allow.iter().any(overlaps))
+        !config.deny.sorted().covers(network)
+            && (config.allow.is_empty() || config.allow.sorted().overlaps(network))
     };
-    if let Some((entry, network)) = table.own("deny").zip(top.deny.iter().find(gets_in)) {
+    if let Some(entry) = table.own("deny")
+        && let Some(network) = top.deny.iter().find(gets_in)
+    {
         entry.warn(format!("replaces the top level's deny, so {network} may use this service; to keep it out, list it here too"));
     }
-    let added = config
-        .allow
-        .iter()
-        .filter(gets_in)
-        .find(|it| !has(&top.allow, it));
-    if let Some(entry) = table.own("allow").filter(|_| !top.allow.is_empty())
-        && (added.is_some() || config.allow.is_empty())
-    {
+    let Some(entry) = table.own("allow").filter(|_| !top.allow.is_empty()) else {
+        return;
+    };
+    let mut admitted = config.allow.iter().filter(gets_in);
+    let added = admitted.find(|it| !top.allow.sorted().covers(it));
+    if added.is_some() || config.allow.is_empty() {
         let added = added.map_or("every address".to_owned(), ToString::to_string);
         entry.warn(format!("replaces the top level's allow, so {added} may use this service; if that is meant, set allow in each service instead"));
     }
@@ -233,7 +231,7 @@ fn entry_unless_inheritable<'a>(table: &Table<'a>, key: &str) -> Option<Entry<'a
 /// Warns about unsafe or contradictory networks in `accept_proxy_from`,
 /// `accept_proxy_optional_from`, `allow` and `deny`.
 pub(super) fn networks(top: &Table<'_>, config: &ServiceSettings) {
-    let is_denied = |network: &IpNetwork| config.deny.iter().any(|deny| deny.covers(network));
+    let is_denied = |network: &IpNetwork| config.deny.sorted().covers(network);
     for (key, networks) in [
         ("accept_proxy_from", &config.accept_proxy_from),
         (
@@ -258,15 +256,13 @@ pub(super) fn networks(top: &Table<'_>, config: &ServiceSettings) {
             ));
         }
     }
-    let Some(entry) = top.get("deny") else { return };
-    let denies_all = |is_ipv4| {
-        let mut all = config
-            .deny
-            .iter()
-            .filter(|network| is_whole_family(network));
-        all.any(|network| network.address.is_ipv4() == is_ipv4)
+    // A service that inherits both lists would only repeat the top level's warning.
+    let has_own_list = top.own("allow").or(top.own("deny")).is_some();
+    let Some(entry) = top.get("deny").filter(|_| has_own_list) else {
+        return;
     };
-    match [denies_all(false), denies_all(true)] {
+    let families = [Ipv6Addr::UNSPECIFIED.into(), Ipv4Addr::UNSPECIFIED.into()];
+    match families.map(|address| is_denied(&IpNetwork { address, prefix: 0 })) {
         [true, true] => entry.warn("no client is served"),
         [true, false] => entry.warn("no IPv6 client is served"),
         [false, true] => entry.warn("no IPv4 client is served"),

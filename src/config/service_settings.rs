@@ -18,6 +18,7 @@ use super::key::{
     HOUR_MS, Key, TakesEffect, ValueType, YEAR_MS, integer, list, other, seconds, settings, text,
 };
 use super::key_type::KeyType;
+use super::networks::NetworkList;
 use super::services::ServiceId;
 use super::settings::LONGEST_EXPIRATION;
 use super::table::Table;
@@ -30,13 +31,13 @@ const PORTS: ValueType = other(
 );
 pub(super) const UDP_RESPONSES: ValueType = integer(0, 1_000_000);
 const CLIENT_NETWORKS: ValueType = list(
-    4096,
-    "a network such as \"192.0.2.0/24\", or a list of different ones",
+    200_000,
+    "a network such as \"192.0.2.0/24\", or a list of them",
 );
 
 settings! {
     /// The settings of one service: the top level of the file, or a table `[services.NAME]`.
-    pub(crate) struct ServiceSettings in "", read(table, name: Option<&str>, has_ports: bool) {
+    pub(crate) struct ServiceSettings in "", read(table, name: Option<&str>, has_ports: bool, top: Option<&ServiceSettings>) {
         /// Addresses to listen on.
         ///
         /// `"0.0.0.0"` means every IPv4 address. `"::"` means every IPv6 address. It also covers
@@ -165,13 +166,15 @@ settings! {
         /// accepted.
         ///
         /// A network matches only its own IP family; `::ffff:192.0.2.0/120` is treated as IPv4.
-        allow: Vec<IpNetwork> =
-            CLIENT_NETWORKS, Empty("[]", "everybody"), r#"["192.0.2.0/24", "2001:db8::/32"]"#, Live;
+        allow: NetworkList =
+            CLIENT_NETWORKS, Empty("[]", "everybody"), r#"["192.0.2.0/24", "2001:db8::/32"]"#, Live,
+            by NetworkList::of_service(table, "allow", top.map(|it| &it.allow));
         /// Networks whose clients are rejected, even if `allow` lists them.
         ///
         /// Behind a load balancer, the list applies both to the balancer's own address and to the
         /// client address in its PROXY protocol header.
-        deny: Vec<IpNetwork> = CLIENT_NETWORKS, Empty("[]", "nobody"), r#""198.51.100.0/24""#, Live;
+        deny: NetworkList = CLIENT_NETWORKS, Empty("[]", "nobody"), r#""198.51.100.0/24""#, Live,
+            by NetworkList::of_service(table, "deny", top.map(|it| &it.deny));
         /// Maximum number of simultaneous connections from one address (see `key_ipv6_prefix`).
         max_connections_per_client: Option<u32> =
             integer(1, 10_000_000), Unset("none"), "100", Live;

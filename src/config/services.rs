@@ -72,9 +72,10 @@ pub(super) fn read(top: &Table<'_>, env: &Environment) -> Option<ProcessSettings
     let top_has_ports = !is_witness
         && (top.get("services").is_none() || serving_keys.iter().any(|key| top.get(key).is_some()));
     let has_ports = |name: &Option<&str>| name.is_some() || top_has_ports;
-    let mut services = Vec::new();
+    let mut services: Vec<(Arc<ServiceSettings>, _)> = Vec::new();
     for (name, table) in &tables {
-        let mut service = ServiceSettings::read(table, *name, has_ports(name))?;
+        let top_level = services.first().map(|(it, _)| it.as_ref());
+        let mut service = ServiceSettings::read(table, *name, has_ports(name), top_level)?;
         if name.is_some() {
             // A named service's key defaults to the address. `TCPFFEE_KEY_TYPE` applies only to the
             // top level.

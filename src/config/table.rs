@@ -277,6 +277,11 @@ impl<'a> Entry<'a> {
     /// Returns a note that names the first invisible or look-alike character in the value, with its
     /// position. Returns an empty string if there is none.
     fn odd_character(&self) -> String {
+        // Finding a column takes long in a line with thousands of values, so skip it for an error
+        // that is only counted.
+        if self.report.is_full() {
+            return String::new();
+        }
         let Some((offset, character)) = self.report.odd_character(self.span()) else {
             return String::new();
         };

@@ -49,7 +49,7 @@ impl Service {
         };
         Service {
             spreads_by: process.balances_datagrams(&config).then(scope),
-            access: Access::new(&config.allow, &config.deny),
+            access: Access::of(&config),
             balancers: Networks::new(&[&config.accept_proxy_from[..], optional].concat()),
             optional_balancers: Networks::new(optional),
             sources: SourceAddresses::new(process, &config),

@@ -74,7 +74,7 @@ fn deep_nesting_never_panics() {
 #[ignore = "takes long"]
 fn large_files_are_checked_in_time() {
     let start = Instant::now();
-    let full = config::MAX_FILE_BYTES as usize / scaled(8, 1);
+    let full = config::MAX_FILE_BYTES as usize / scaled(32, 1);
     let numbered = |line: &dyn Fn(usize) -> String| {
         let mut text = String::new();
         for at in 0.. {
@@ -216,8 +216,8 @@ fn other_things_than_small_text_files_are_refused() {
         message.contains(":2:9: error: the byte 0xFF is not UTF-8"),
         "{message}"
     );
-    std::fs::write(&path, "#".repeat(10 << 20)).unwrap();
-    assert_refused("is larger than 4 MiB");
+    std::fs::write(&path, "#".repeat(17 << 20)).unwrap();
+    assert_refused("is larger than 16 MiB");
     std::fs::remove_file(&path).unwrap();
     std::fs::create_dir(&path).unwrap();
     assert_refused("is a directory");
@@ -234,7 +234,7 @@ fn other_things_than_small_text_files_are_refused() {
         endless
             .expect_err("an endless file")
             .to_string()
-            .contains("larger than 4 MiB")
+            .contains("larger than 16 MiB")
     );
 }
 

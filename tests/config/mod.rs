@@ -9,6 +9,7 @@ mod example;
 pub mod fixtures;
 mod groups_and_peers;
 pub mod load;
+mod long_lists;
 mod malformed;
 pub mod man;
 mod missing_keys;

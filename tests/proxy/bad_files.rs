@@ -54,14 +54,14 @@ fn a_truncated_file_is_refused_or_valid_but_never_crashes() {
 }
 
 #[test]
-fn ten_megabytes_are_refused_quickly() {
+fn twenty_megabytes_are_refused_quickly() {
     let fleet = Fleet::new(1);
     let sound = fleet.settings.text();
     refused(
         "a long comment",
-        format!("{sound}# {}\n", "x".repeat(10_000_000)),
+        format!("{sound}# {}\n", "x".repeat(20_000_000)),
         &[],
     );
-    refused("many groups", "[groups.1]\n".repeat(1_000_000), &[]);
-    refused("one line", "x".repeat(10_000_000), &[]);
+    refused("many groups", "[groups.1]\n".repeat(2_000_000), &[]);
+    refused("one line", "x".repeat(20_000_000), &[]);
 }

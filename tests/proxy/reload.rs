@@ -210,7 +210,7 @@ fn an_invalid_file_is_refused_and_changes_nothing() {
     let mut proxy = Proxy::start(&fleet.settings);
     let (_, open) = client::greet(fleet.block.client(0), fleet.listener(PORT)).unwrap();
     let good = fleet.settings.text();
-    let huge = format!("{good}\n# {}", "x".repeat(10_000_000));
+    let huge = format!("{good}\n# {}", "x".repeat(20_000_000));
     let bad = [
         ("empty", String::new()),
         ("garbage", "\u{1}\u{2}}}{{ not toml at all".to_owned()),

@@ -260,7 +260,7 @@ fn environment(command: &mut Command, state: &ProxyFiles) {
 /// Parses a configuration file. Returns an empty table if the file is not TOML, or so large that the
 /// program refuses it unread.
 fn settings_of(text: &str) -> toml::Table {
-    const MAX_FILE_BYTES: usize = 4 << 20;
+    const MAX_FILE_BYTES: usize = 16 << 20;
     let parsed = (text.len() <= MAX_FILE_BYTES).then(|| text.parse().ok());
     parsed.flatten().unwrap_or_default()
 }

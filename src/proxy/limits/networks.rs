@@ -1,97 +1,43 @@
-//! Matches addresses against the network lists `allow`, `deny` and `accept_proxy_from`.
-//!
-//! The lists may be long, and are searched at every accept. So each list is stored as sorted,
-//! non-overlapping ranges. A binary search then takes a dozen comparisons for thousands of
-//! networks.
+//! Matches clients against a service's `allow` and `deny`.
 
 use std::net::IpAddr;
 
-use crate::config::IpNetwork;
+use crate::config::networks::NetworkList;
+pub use crate::config::networks::Networks;
+use crate::config::{IpNetwork, ServiceSettings};
 
 /// A service's `allow` and `deny` lists. A client is accepted if it is not in `deny`, and `allow`
 /// is empty or contains the client.
 #[derive(Debug, Default)]
 pub struct Access {
-    allow: Option<Networks>,
-    deny: Networks,
+    allow: NetworkList,
+    deny: NetworkList,
 }
 
 impl Access {
     pub fn new(allow: &[IpNetwork], deny: &[IpNetwork]) -> Access {
         Access {
-            allow: (!allow.is_empty()).then(|| Networks::new(allow)),
-            deny: Networks::new(deny),
+            allow: allow.to_vec().into(),
+            deny: deny.to_vec().into(),
+        }
+    }
+
+    pub(crate) fn of(service: &ServiceSettings) -> Access {
+        Access {
+            allow: service.allow.clone(),
+            deny: service.deny.clone(),
         }
     }
 
     /// Returns whether `allow` and `deny` accept a client with this address.
     pub fn admits(&self, ip: IpAddr) -> bool {
-        let is_allowed = || self.allow.as_ref().is_none_or(|allow| allow.contains(ip));
-        !self.denies(ip) && is_allowed()
+        !self.denies(ip) && (self.allow.is_empty() || self.allow.sorted().contains(ip))
     }
 
     /// Returns whether the address is in `deny`. Unlike `allow`, this list also applies to load
     /// balancers that send a PROXY protocol header.
     pub fn denies(&self, ip: IpAddr) -> bool {
-        self.deny.contains(ip)
-    }
-}
-
-/// A set of IP networks. `::/0` contains every IPv6 address and no IPv4 address. An IPv4-mapped
-/// address is treated as its IPv4 address.
-#[derive(Debug, Default)]
-pub struct Networks {
-    v4: Ranges,
-    v6: Ranges,
-}
-
-impl Networks {
-    pub fn new(networks: &[IpNetwork]) -> Networks {
-        let (mut v4, mut v6) = (Vec::new(), Vec::new());
-        for network in networks {
-            let prefix = u32::from(network.prefix);
-            match network.address {
-                IpAddr::V4(address) => v4.push(range(u32::from(address).into(), 32 - prefix)),
-                IpAddr::V6(address) => v6.push(range(address.into(), 128 - prefix)),
-            }
-        }
-        Networks {
-            v4: Ranges::new(v4),
-            v6: Ranges::new(v6),
-        }
-    }
-
-    pub fn contains(&self, ip: IpAddr) -> bool {
-        match ip.to_canonical() {
-            IpAddr::V4(v4) => self.v4.contains(u32::from(v4).into()),
-            IpAddr::V6(v6) => self.v6.contains(v6.into()),
-        }
-    }
-}
-
-/// Returns the first and last address of the network that starts at `first` and has `host_bits`
-/// host bits.
-fn range(first: u128, host_bits: u32) -> (u128, u128) {
-    let hosts = u128::MAX.checked_shr(128 - host_bits).unwrap_or_default();
-    (first, first | hosts)
-}
-
-/// Sorted, non-overlapping address ranges. Each range has its first and last address.
-#[derive(Debug, Default)]
-struct Ranges(Box<[(u128, u128)]>);
-
-impl Ranges {
-    fn new(mut ranges: Vec<(u128, u128)>) -> Ranges {
-        ranges.sort_unstable();
-        // Drop each range that lies within the previous one. Networks overlap only if one contains
-        // the other.
-        ranges.dedup_by(|later, earlier| later.1 <= earlier.1);
-        Ranges(ranges.into_boxed_slice())
-    }
-
-    fn contains(&self, address: u128) -> bool {
-        let after = self.0.partition_point(|&(first, _)| first <= address);
-        after > 0 && address <= self.0[after - 1].1
+        self.deny.sorted().contains(ip)
     }
 }
 
@@ -180,6 +126,33 @@ mod tests {
         );
         let mapped = admitted(&["::ffff:192.0.2.0/120"], &[], &clients);
         assert_eq!(mapped, [true, true, false]);
+    }
+
+    #[test]
+    fn a_list_covers_and_overlaps_what_one_of_its_networks_does() {
+        let all = networks(&[
+            "0.0.0.0/0",
+            "10.0.0.0/8",
+            "10.0.0.0/9",
+            "10.128.0.0/9",
+            "10.0.0.0",
+            "10.255.255.255",
+            "11.0.0.0/8",
+            "::/0",
+            "::a00:0/104",
+            "ffff::/16",
+        ]);
+        for chosen in 0..1 << all.len() {
+            let indexes = (0..all.len()).filter(|at| chosen & (1 << at) != 0);
+            let list = Vec::from_iter(indexes.map(|at| all[at]));
+            let set = Networks::new(&list);
+            for network in &all {
+                let covers = list.iter().any(|it| it.covers(network));
+                let overlaps = covers || list.iter().any(|it| network.covers(it));
+                let found = (set.covers(network), set.overlaps(network));
+                assert_eq!(found, (covers, overlaps), "{network} and {list:?}");
+            }
+        }
     }
 
     #[test]

@@ -1,0 +1,175 @@
+//! Stores the lists of networks: `allow`, `deny` and `accept_proxy_from`.
+//!
+//! The lists may be long, and are searched at every accept. So each list is stored as sorted,
+//! non-overlapping ranges. A binary search then takes 18 comparisons for 200,000 networks.
+
+use std::collections::HashSet;
+use std::hash::{BuildHasher, RandomState};
+use std::net::IpAddr;
+use std::ops::Deref;
+use std::sync::{Arc, LazyLock};
+
+use super::addresses::{IpNetwork, bits, family_bits};
+use super::lists::read_network;
+use super::table::{Entry, Table};
+use super::value::{Show, Value};
+
+/// The value of `allow` or `deny`. It is copied and compared in constant time, because hundreds of
+/// services can inherit one list, and a reload compares the list for each of their groups.
+#[derive(Clone, Debug)]
+pub(crate) struct NetworkList {
+    /// The networks in the order of the file, each once.
+    listed: Arc<Vec<IpNetwork>>,
+    sorted: Arc<Networks>,
+    /// A hash of `listed`. Its key is random, so that nobody can write two lists with one hash. The
+    /// hash is therefore valid only within this process.
+    hash: u64,
+}
+
+impl NetworkList {
+    /// Reads the setting `key` of a service. If a named service does not set it, the service shares
+    /// `inherited`, the top level's list.
+    pub(super) fn of_service(
+        table: &Table<'_>,
+        key: &str,
+        inherited: Option<&NetworkList>,
+    ) -> NetworkList {
+        let own = table.own(key).and_then(|it| NetworkList::read(&it));
+        own.or_else(|| inherited.cloned()).unwrap_or_default()
+    }
+
+    pub fn sorted(&self) -> &Networks {
+        &self.sorted
+    }
+}
+
+impl From<Vec<IpNetwork>> for NetworkList {
+    fn from(mut listed: Vec<IpNetwork>) -> NetworkList {
+        static HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::new);
+        let mut seen = HashSet::with_capacity(listed.len());
+        listed.retain(|&network| seen.insert(network));
+        NetworkList {
+            hash: HASHER.hash_one(&listed),
+            sorted: Arc::new(Networks::new(&listed)),
+            listed: Arc::new(listed),
+        }
+    }
+}
+
+impl From<NetworkList> for Vec<IpNetwork> {
+    fn from(list: NetworkList) -> Vec<IpNetwork> {
+        list.to_vec()
+    }
+}
+
+impl Default for NetworkList {
+    fn default() -> NetworkList {
+        Vec::new().into()
+    }
+}
+
+impl Deref for NetworkList {
+    type Target = [IpNetwork];
+
+    fn deref(&self) -> &[IpNetwork] {
+        &self.listed
+    }
+}
+
+impl PartialEq for NetworkList {
+    fn eq(&self, other: &NetworkList) -> bool {
+        self.hash == other.hash
+    }
+}
+
+/// Reads `allow` or `deny`. A repeated network is accepted, because such lists are often merged
+/// from several sources.
+impl Value for NetworkList {
+    fn read(entry: &Entry<'_>) -> Option<NetworkList> {
+        let listed = Vec::from_iter(entry.one_or_more().iter().filter_map(read_network));
+        Some(listed.into())
+    }
+}
+
+impl Show for NetworkList {
+    /// Returns the hash in place of a long list. Such a text is only compared, and logs show the
+    /// excerpt.
+    fn text(&self) -> Option<String> {
+        let hash = self.excerpt().map(|_| self.hash.to_string());
+        hash.or_else(|| self.listed.text())
+    }
+
+    fn excerpt(&self) -> Option<String> {
+        self.listed.excerpt()
+    }
+}
+
+/// A set of IP networks. `::/0` contains every IPv6 address and no IPv4 address. An IPv4-mapped
+/// address is treated as its IPv4 address.
+#[derive(Debug, Default)]
+pub struct Networks {
+    v4: Ranges,
+    v6: Ranges,
+}
+
+impl Networks {
+    /// Creates the set of these networks. They may overlap.
+    pub fn new(networks: &[IpNetwork]) -> Networks {
+        let [v4, v6] = [true, false].map(|is_ipv4| {
+            let of_family = networks.iter().filter(|it| it.address.is_ipv4() == is_ipv4);
+            Ranges::new(of_family.map(range).collect())
+        });
+        Networks { v4, v6 }
+    }
+
+    /// Returns whether one of the networks contains `ip`.
+    pub fn contains(&self, ip: IpAddr) -> bool {
+        let ip = ip.to_canonical();
+        self.of_family(ip).has(bits(ip), bits(ip))
+    }
+
+    /// Returns whether one of the networks contains all of `network`.
+    pub(crate) fn covers(&self, network: &IpNetwork) -> bool {
+        let (first, last) = range(network);
+        self.of_family(network.address).has(first, last)
+    }
+
+    /// Returns whether one of the networks contains any address of `network`.
+    pub(crate) fn overlaps(&self, network: &IpNetwork) -> bool {
+        let (first, last) = range(network);
+        self.of_family(network.address).has(last, first)
+    }
+
+    fn of_family(&self, ip: IpAddr) -> &Ranges {
+        if ip.is_ipv4() { &self.v4 } else { &self.v6 }
+    }
+}
+
+/// Returns the first and last address of a network.
+fn range(network: &IpNetwork) -> (u128, u128) {
+    let host_bits = u32::from(family_bits(network.address) - network.prefix);
+    let hosts = u128::MAX.checked_shr(128 - host_bits).unwrap_or_default();
+    let first = bits(network.address);
+    (first, first | hosts)
+}
+
+/// Sorted, non-overlapping address ranges. Each range has its first and last address.
+#[derive(Debug, Default)]
+struct Ranges(Box<[(u128, u128)]>);
+
+impl Ranges {
+    fn new(mut ranges: Vec<(u128, u128)>) -> Ranges {
+        ranges.sort_unstable();
+        // Drop each range that lies within the previous one. Networks overlap only if one contains
+        // the other.
+        ranges.dedup_by(|later, earlier| later.1 <= earlier.1);
+        Ranges(ranges.into_boxed_slice())
+    }
+
+    /// Returns whether a range starts at or before `latest_start`, and ends at or after
+    /// `earliest_end`.
+    fn has(&self, latest_start: u128, earliest_end: u128) -> bool {
+        let after = self.0.partition_point(|&(first, _)| first <= latest_start);
+        after > 0 && earliest_end <= self.0[after - 1].1
+    }
+}
