@@ -164,10 +164,11 @@ impl LastFailure {
 
 impl Groups {
     /// Returns advice to append to a message about a failed connect to `group`, if the group's known
-    /// clients will not leave by themselves although another group is Up. Otherwise the text is empty.
+    /// clients will not leave by themselves although another group is Up and is not failing clients.
+    /// Otherwise the text is empty.
     ///
     /// `new_sticks` is the number of the group's sticks that belong to new clients, which do leave.
-    pub(crate) fn stranded_advice(&self, group: &Group, new_sticks: u64) -> String {
+    pub(crate) fn stranded_advice(&self, group: &Group, new_sticks: u64, now: Millis) -> String {
         let why = if !group.status().is_usable() {
             return String::new();
         } else if group.is_out_on_purpose_anywhere() {
@@ -181,7 +182,8 @@ impl Groups {
             .of_service(group.service)
             .filter(|it| it.id != group.id)
             .filter(|it| !it.settings.is_reserved() || group.settings.is_reserved());
-        if group.counters.sticks() <= new_sticks || !others.any(|it| it.status() == Status::Up) {
+        let works = |it: &Group| it.status() == Status::Up && !it.fails_clients(now);
+        if group.counters.sticks() <= new_sticks || !others.any(works) {
             return String::new();
         }
         format!(

@@ -206,7 +206,7 @@ impl<T: Transport> Session<T> {
             let group = upstream.group.settings.handle();
             let is_new_client = self.assignment.is_some_and(|it| it.created);
             let groups = &upstream.generation.groups;
-            let advice = groups.stranded_advice(upstream.group, is_new_client.into());
+            let advice = groups.stranded_advice(upstream.group, is_new_client.into(), cx.now);
             log::warn!("group {group} does not answer at {endpoint}: {why}{advice}{left_out}");
         }
     }

@@ -333,7 +333,7 @@ fn failed_targets(generation: &Generation, now: Millis) -> Vec<String> {
         Some(format!(
             "{title}: {target} {what} the clients of port {port}: {}{more}{}",
             failure.error,
-            generation.groups.stranded_advice(group, 0)
+            generation.groups.stranded_advice(group, 0, now)
         ))
     };
     let hang_up = |group: &Group| {

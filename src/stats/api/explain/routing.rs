@@ -154,7 +154,8 @@ impl Forecaster<'_> {
             },
         );
         let now = self.sources.clock.now();
-        if !candidates_for(groups, port, key, &[group.stick_id], now).is_empty() {
+        let others = candidates_for(groups, port, key, &[group.stick_id], now);
+        if others.iter().any(|it| !it.fails_clients(now)) {
             forecast.advise(format!(
                 "to move the group's clients: `tcpffee disable {} --keep`",
                 shell_word(&group.settings.handle())
