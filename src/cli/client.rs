@@ -30,9 +30,7 @@ pub(crate) fn send(state: &StateDir, command: Command) -> ExitCode {
 pub(super) struct RunningProcess {
     pid_paths: Vec<PathBuf>,
     state: StateDir,
-    /// The `--name` or `--state` option with which the user selected the process, as typed in a
-    /// shell.
-    options: Option<String>,
+    option: Option<ProcessOption>,
 }
 
 /// The error message and the exit code of a failed command.
@@ -48,14 +46,7 @@ impl RunningProcess {
         RunningProcess {
             pid_paths: state.running_pid_paths(),
             state: state.clone(),
-            options: match state {
-                StateDir::OfInstance(instance) => Some(format!("--name {instance}")),
-                StateDir::Folder(path) => Some(format!(
-                    "--state {}",
-                    shell_word(&path.display().to_string())
-                )),
-                _ => None,
-            },
+            option: ProcessOption::of(state),
         }
     }
 
@@ -82,9 +73,9 @@ impl RunningProcess {
     /// suggests. Without the option, a copied command would reach the default tcpffee process
     /// instead of the selected one.
     pub fn with_options(&self, text: &str) -> String {
-        self.options
+        self.option
             .as_ref()
-            .map_or_else(|| text.to_owned(), |options| with_options(text, options))
+            .map_or_else(|| text.to_owned(), |it| it.insert_into(text))
     }
 
     /// Sends a command and returns its final response. Progress responses go to `on_progress`.
@@ -207,19 +198,64 @@ fn running_instances() -> Option<String> {
     (!instances.is_empty()).then(|| format!("running instances, for --name: {}", joined(instances)))
 }
 
-/// Inserts `options` between `tcpffee` and the subcommand, in every command that appears in `text`.
-fn with_options(text: &str, options: &str) -> String {
-    const PROGRAM: &str = "tcpffee ";
-    let program = Arguments::command();
-    let mut parts = text.split(PROGRAM);
-    let mut result = parts.next().unwrap_or_default().to_owned();
-    for part in parts {
-        result += PROGRAM;
-        let word = part.split(|c: char| !c.is_alphanumeric()).next();
-        if word.is_some_and(|word| program.find_subcommand(word).is_some()) {
-            result += &format!("{options} ");
-        }
-        result += part;
+/// The `--name` or `--state` option that a suggested command needs to reach a process.
+pub(super) struct ProcessOption {
+    /// The option with its value, as typed in a shell.
+    words: String,
+    /// The subcommands that get the option.
+    subcommands: Vec<String>,
+}
+
+impl ProcessOption {
+    /// Returns the option that selects `state`, or `None` if commands need no option.
+    pub fn of(state: &StateDir) -> Option<ProcessOption> {
+        let words = match state {
+            StateDir::OfInstance(instance) => format!("--name {instance}"),
+            StateDir::Folder(path) => format!("--state {}", shell_word(&path.to_string_lossy())),
+            StateDir::FromEnvironment => return None,
+        };
+        let program = Arguments::command();
+        let names = program.get_subcommands().map(|it| it.get_name().to_owned());
+        // A suggested `tcpffee run` starts another process, and has its own `--state`.
+        let subcommands = names.filter(|it| it != "run").collect();
+        Some(ProcessOption { words, subcommands })
     }
-    result
+
+    /// Inserts the option between `tcpffee` and the subcommand, in every command in `text`.
+    pub fn insert_into(&self, text: &str) -> String {
+        const PROGRAM: &str = "tcpffee ";
+        let mut parts = text.split(PROGRAM);
+        let mut result = parts.next().unwrap_or_default().to_owned();
+        for part in parts {
+            result += PROGRAM;
+            let word = part.split(|c: char| !c.is_alphanumeric()).next();
+            if self.subcommands.iter().any(|it| Some(&**it) == word) {
+                result += &format!("{} ", self.words);
+            }
+            result += part;
+        }
+        result
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_commands_for_the_running_process_get_its_option() {
+        let option = ProcessOption::of(&StateDir::OfInstance("x".parse().unwrap())).unwrap();
+        assert_eq!(
+            option.insert_into("run `tcpffee cluster form`. To repeat it: tcpffee drain 1"),
+            "run `tcpffee --name x cluster form`. To repeat it: tcpffee --name x drain 1"
+        );
+        for text in [
+            "tcpffee 1.0.0 ready",
+            "tcpffee runs under init",
+            "tcpffee run my.toml --state ./state",
+            "`tcpffee --name y status`",
+        ] {
+            assert_eq!(option.insert_into(text), text);
+        }
+    }
 }

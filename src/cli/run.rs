@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
+use crate::cli::client::ProcessOption;
 use crate::cli::demo::{DemoError, DemoServers};
 use crate::cli::{self, Exit};
 use crate::cluster::{self, identity::NodeIdError};
@@ -33,6 +34,7 @@ pub(super) fn run(
     state: &StateDir,
     service_manager: &ServiceManager,
 ) -> Result<ExitCode, Failure> {
+    add_option_to_logged_commands(state);
     let orders = OrderQueue::open()?;
     service_manager.set_main(!OldProcess::exists());
     let old = OldProcess::exists().then(OldProcess::greet).transpose();
@@ -44,6 +46,21 @@ pub(super) fn run(
     let OrderQueue { sender, receiver } = orders;
     drop(sender);
     Ok(started?.map_or(0, |it| it.serve(receiver)).into())
+}
+
+/// Makes the log add this process's `--name` or `--state` to every command that it advises. Without
+/// the option, a copied command would reach the main instance.
+fn add_option_to_logged_commands(state: &StateDir) {
+    let mut state = state.clone();
+    // The reader of the log may work in another folder.
+    if let StateDir::Folder(path) = &mut state
+        && let Ok(absolute) = std::path::absolute(&*path)
+    {
+        *path = absolute;
+    }
+    if let Some(option) = ProcessOption::of(&state) {
+        logging::rewrite_lines(move |line| option.insert_into(line));
+    }
 }
 
 /// Reads the configuration file and launches the supervisor. The start may first have to wait until

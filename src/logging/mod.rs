@@ -27,6 +27,7 @@ pub(crate) use change::change_filter;
 use filter::Filter;
 pub use filter::FilterError;
 use line::Shape;
+pub(crate) use line::rewrite_lines;
 use queue::Queue;
 pub use queue::lines_lost;
 pub use rate_limit::RateLimit;

@@ -91,15 +91,23 @@ pub fn check_distinct(environment: &Environment, config_path: &Path) -> Result<(
 #[derive(Debug, thiserror::Error)]
 #[error(
     "{} belongs to another user (id {owner}), who could not read files that this process creates as \
-     root: start the service (systemctl start tcpffee), or choose another folder with `--state DIR`, or \
+     root: start the service (systemctl start {}), or choose another folder with `--state DIR`, or \
      with TCPFFEE_STICK_TABLE_SAVE_PATH, TCPFFEE_HEALTHCHECK_SAVE_PATH and TCPFFEE_RAFT_PATH",
-    directory.display()
+    directory.display(),
+    unit_of(directory)
 )]
 pub struct ForeignState {
     /// The state directory that belongs to another user.
     pub directory: PathBuf,
     /// The user id of the directory's owner.
     pub owner: u32,
+}
+
+/// Returns the systemd unit that uses the state directory. An instance's directory has its unit's name.
+fn unit_of(directory: &Path) -> &str {
+    let name = directory.file_name().and_then(|it| it.to_str());
+    name.filter(|it| it.starts_with("tcpffee@"))
+        .unwrap_or("tcpffee")
 }
 
 /// Checks that root does not write into the state directory of a service that runs as another user.
@@ -264,6 +272,18 @@ mod tests {
             _ => None,
         };
         Environment::from_vars(vars).expect("sound")
+    }
+
+    #[test]
+    fn the_advice_for_a_foreign_state_directory_names_its_unit() {
+        for (directory, unit) in [
+            ("/var/lib/tcpffee@licences", "tcpffee@licences"),
+            ("/srv/state", "tcpffee"),
+        ] {
+            let (directory, owner) = (directory.into(), 1);
+            let text = ForeignState { directory, owner }.to_string();
+            assert!(text.contains(&format!("systemctl start {unit})")), "{text}");
+        }
     }
 
     #[test]

@@ -3,9 +3,10 @@
 
 use super::expect;
 use crate::layouts::{PORT, Site, greet};
-use crate::services::Scene;
+use crate::services::{Scene, settings};
 use crate::support::cluster::network;
-use crate::support::{Proxy, client, eventually};
+use crate::support::host::Host;
+use crate::support::{AddressBlock, Backend, Proxy, cannot_run, client, eventually};
 
 const TWO: &str = "expiration = '5m'\nports = 5280\nconnect_timeout = 1\ngroups.a.portmap = '$a'\ngroups.b.portmap = '$b'\n";
 const CHECK: &str = "groups.a.healthchecks = [{ interval = 0.2, timeout = 0.2 }]\n";
@@ -83,6 +84,66 @@ fn there_is_no_advice_if_no_other_group_of_the_service_would_take_the_clients() 
         lose_server(&mut scene);
         assert_no_advice(&scene);
     }
+}
+
+#[test]
+fn there_is_no_advice_while_the_other_server_fails_clients_too() {
+    let mut scene = with_known_client(TWO);
+    scene.command(&format!("sticks move {} b", scene.block.client(1)));
+    let explain = format!("explain {}", scene.block.client(0));
+    let advises = |scene: &Scene| {
+        ["status", &explain].map(|line| {
+            let output = scene.proxy.subcommand(&Vec::from_iter(line.split(' ')));
+            output.text.contains("`tcpffee disable")
+        })
+    };
+    lose_server(&mut scene);
+    assert_eq!(advises(&scene), [true; 2]);
+    scene.stop_server("b");
+    scene.expect_reset(1, 5280);
+    assert_eq!(advises(&scene), [false; 2]);
+    scene.start_server("b");
+    assert_eq!(scene.ask(1, 5280), "b");
+    assert_eq!(advises(&scene), [true; 2]);
+}
+
+/// Starts `tcpffee OPTION run` in the folder `/`, and returns the command that its log advises for a
+/// dead server.
+fn logged_advice(option: &str) -> String {
+    let block = AddressBlock::claim();
+    let [mut dying, _other] = [0, 1].map(|it| Backend::echo("a", block.backend(it), &[5280]));
+    let proxy = Proxy::builder(&settings(&block, &format!("{TWO}groups.b.backup = true")))
+        .wrapped(&["sh", "-c", &format!(r#"cd / && exec "$0" {option} "$@""#)])
+        .launch();
+    proxy.log.wait("the start", |it| it.contains(" ready: "));
+    let ask = || client::ask(block.client(0), block.listener(5280));
+    ask().unwrap();
+    dying.stop_listening();
+    let _ = ask();
+    let line = proxy.log.wait("advice", |it| it.contains("moves them"));
+    line.split('`').nth(1).unwrap().to_owned()
+}
+
+#[test]
+fn the_log_advises_commands_with_the_state_folder_of_its_process() {
+    assert_eq!(logged_advice(""), "tcpffee disable a --keep");
+    let folder = tempfile::tempdir().unwrap();
+    let folder = folder.path().display();
+    assert_eq!(
+        logged_advice(&format!("--state .{folder}")),
+        format!("tcpffee --state {folder} disable a --keep")
+    );
+}
+
+#[test]
+#[ignore = "needs root"]
+fn the_log_of_an_instance_advises_commands_with_its_name() {
+    let host = Host::new().unwrap_or_else(|reason| cannot_run(reason));
+    for folder in ["/run", "/var/lib"] {
+        host.mount_small_disk(folder.as_ref(), 1 << 20);
+    }
+    let advice = host.run(|| logged_advice("--name licences"));
+    assert_eq!(advice, "tcpffee --name licences disable a --keep");
 }
 
 #[test]
