@@ -14,8 +14,7 @@ use super::chosen_groups::ChosenGroups;
 use super::import::ImportStep;
 use super::rebalance::RebalanceStep;
 use super::{EXIT_FAILED, Response, ResponseKind};
-use crate::groups::Groups;
-use crate::proxy::Selection;
+use crate::proxy::{Selection, View};
 use crate::stick_table::AddressFilter;
 use crate::util::node_hosts::with_hosts;
 
@@ -286,15 +285,12 @@ pub struct ConnectionsFilter {
 }
 
 impl ConnectionsFilter {
-    pub(crate) fn selection(&self, groups: &Groups) -> Result<Selection, String> {
+    pub(crate) fn selection(&self, proxy: &View) -> Result<Selection, String> {
+        let address = self.ip.as_deref().map(address_filter).transpose()?;
+        let of_group = self.group.as_deref().map(|it| proxy.select_group(it));
         Ok(Selection {
-            address: self.ip.as_deref().map(address_filter).transpose()?,
-            group: self
-                .group
-                .as_deref()
-                .map(|it| groups.find_stick_id(it))
-                .transpose()?,
-            ..Selection::default()
+            address,
+            ..of_group.transpose()?.unwrap_or_default()
         })
     }
 }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use super::worker::Worker;
 use super::{End, Proxy, View};
 use crate::config::ServiceId;
-use crate::groups::StickId;
+use crate::groups::{Group, StickId};
 use crate::net::address::{Endpoint, Port};
 use crate::stick_table::question::Question;
 use crate::stick_table::{AddressFilter, Cursor, Key};
@@ -24,6 +24,8 @@ const WORKER_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) struct Selection {
     pub address: Option<AddressFilter>,
     pub group: Option<StickId>,
+    /// Selects sessions whose group is no longer configured, and had this name.
+    pub removed_group: Option<String>,
     pub services: Option<Vec<ServiceId>>,
     /// Selects sessions whose key contains exactly these bytes from the client's first message.
     pub message: Option<Vec<u8>>,
@@ -72,6 +74,34 @@ pub(crate) struct OpenSession {
 pub(crate) struct WorkerBusy;
 
 impl View {
+    /// Selects the sessions of the group with this id or name. If no configured group has the name,
+    /// selects the sessions that a removed group of that name has left behind.
+    ///
+    /// # Errors
+    /// There is no such group, or several configured groups have the name.
+    pub(crate) fn select_group(&self, wanted: &str) -> Result<Selection, String> {
+        let groups = &self.in_force().groups;
+        let error = match groups.find_stick_id(wanted) {
+            Ok(id) => return Ok(Selection::from(&Question::InGroup(id))),
+            Err(error) => error,
+        };
+        let has_name = |it: &Group| {
+            it.name.as_deref() == Some(wanted) || it.settings.full_name().as_deref() == Some(wanted)
+        };
+        if groups.iter().any(has_name) {
+            return Err(error);
+        }
+        let removed = Selection {
+            removed_group: Some(wanted.to_owned()),
+            ..Selection::default()
+        };
+        match self.count_sessions(&removed, false) {
+            Ok(0) => Err(error),
+            Ok(_) => Ok(removed),
+            Err(busy) => Err(busy.to_string()),
+        }
+    }
+
     /// Returns up to `limit` selected sessions, starting at the cursor `from`. Also returns the
     /// cursor of the next page, or `None` after the last page. A session that stays open appears on
     /// exactly one page.

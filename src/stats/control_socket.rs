@@ -50,7 +50,7 @@ impl StatusSource for Statistics {
 
     fn connections(&self, filter: &ConnectionsFilter, after: Option<&str>) -> Response {
         let page = || {
-            let selection = filter.selection(&self.sources.proxy.in_force().groups)?;
+            let selection = filter.selection(&self.sources.proxy)?;
             let page =
                 self.connections_page(&selection, after.map(cursor).transpose()?, ENTRIES_PER_PAGE);
             page.map_err(|busy| busy.to_string())

@@ -19,7 +19,7 @@ impl Supervisor {
         if *filter == ConnectionsFilter::default() {
             return Err("name the connections by --ip or --group".to_owned());
         }
-        let selection = filter.selection(&self.proxy.in_force().groups)?;
+        let selection = filter.selection(&self.proxy.view())?;
         let closed = self.proxy.view().count_sessions(&selection, true);
         let closed = closed.map_err(|busy| busy.to_string())?;
         let text = format!("{} closed", counted(closed, "connection"));

@@ -171,3 +171,54 @@ fn hints_have_the_folder_that_the_user_gave() {
         "{hint}"
     );
 }
+
+#[test]
+fn connections_of_a_removed_group_are_found_by_the_listed_name() {
+    let file = |top_level: &str, cache: &str| {
+        format!(
+            "expiration = '5m'\nports = 5280\n{top_level}\n[services.cache]\nports = 5281\n{cache}"
+        )
+    };
+    let only_c = "groups.cedar.portmap = '$c'";
+    let mut scene = Scene::start(&file(
+        "groups.7 = { name = 'alder', portmap = '$a' }",
+        "groups.birch.portmap = '$b'",
+    ));
+    let removed = [5280, 5281].map(|port| scene.open(0, port, b"").1);
+    scene.reload(&file(only_c, only_c));
+    let (_, kept) = scene.open(1, 5281, b"");
+    let run = |line: &str| scene.proxy.subcommand(&words(line));
+    expect(&run("connections"), 0, &["7 (alder)", "cache/birch"]);
+    expect(&run("connections close --group birch"), 1, &["no group"]);
+    for (name, stream) in ["alder", "cache/birch"].into_iter().zip(&removed) {
+        assert_eq!(listed(&scene, &format!("--group {name}")).len(), 1);
+        let close = format!("connections close --group {name}");
+        let other_client = format!("{close} --ip {}", scene.block.client(1));
+        expect(&run(&other_client), 0, &["0 connections closed"]);
+        expect(&run(&close), 0, &["1 connection closed"]);
+        assert_reset(stream);
+        expect(&run(&close), 1, &["no group"]);
+    }
+    client::exchange(&kept, b"still open").unwrap();
+}
+
+#[test]
+fn a_configured_group_wins_over_a_removed_group_of_that_name() {
+    let top_level =
+        "expiration = '5m'\nports = 5280\ngroups.b.portmap = '$b'\ngroups.b.backup = true\n";
+    let service = |name: &str, port: u16| {
+        format!("[services.{name}]\nports = {port}\ngroups.a.portmap = '$c'\n")
+    };
+    let mut scene = Scene::start(&format!("{top_level}groups.a.portmap = '$a'"));
+    let (_, of_removed) = scene.open(0, 5280, b"");
+    let with_web = format!("{top_level}{}", service("web", 5281));
+    scene.reload(&with_web);
+    let (_, of_configured) = scene.open(0, 5281, b"");
+    let close = words("connections close --group a");
+    expect(&scene.proxy.subcommand(&close), 0, &["1 connection closed"]);
+    assert_reset(&of_configured);
+
+    scene.reload(&(with_web + &service("mail", 5282)));
+    expect(&scene.proxy.subcommand(&close), 1, &["more than one group"]);
+    client::exchange(&of_removed, b"still open").unwrap();
+}

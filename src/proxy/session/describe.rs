@@ -24,11 +24,27 @@ impl<T: Transport> Session<T> {
             .is_none_or(|it| it.contains(self.client_address.ip()))
             && selection.group.is_none_or(|it| group() == Some(it))
             && selection
+                .removed_group
+                .as_deref()
+                .is_none_or(|it| self.is_in_removed_group(cx, it))
+            && selection
                 .services
                 .as_ref()
                 .is_none_or(|it| it.contains(&self.config().id))
             && selection.message.as_deref().is_none_or(has_message)
             && selection.elsewhere.as_ref().is_none_or(is_elsewhere)
+    }
+
+    /// Returns whether the session's group is no longer configured, and `tcpffee connections` lists
+    /// it as `name`. That list omits the service's name only if it shows the group's number.
+    fn is_in_removed_group(&self, cx: &Context, name: &str) -> bool {
+        self.assigned_group().is_some_and(|group| {
+            let shows_number = !group.stick_id.as_number().may_be_derived();
+            let in_force = &cx.shared.generation.load().groups;
+            in_force.of_stick(group.stick_id).is_none()
+                && (group.settings.full_name().as_deref() == Some(name)
+                    || (shows_number && group.name.as_deref() == Some(name)))
+        })
     }
 
     fn is_of(&self, cx: &Context, key: KeyRef<'_>) -> bool {
