@@ -1,6 +1,7 @@
 # An Ansible play that restarts the servers behind tcpffee one at a time, while the others serve all clients.
-# The play stops at a service's last working server, which stays in. A broken release stops the play at the
-# first server, which stays out. Mend the release, and run the play again.
+# The play stops at a service's last working server, which stays in, or is enabled again if the others die
+# while it drains. A broken release stops the play at the first server, which stays out. Mend the release,
+# and run the play again.
 #
 #   ansible-playbook -i inventory rolling-release.yml -e release_unit=myapp
 #
@@ -77,22 +78,34 @@
       register: drained
       changed_when: drained.stdout is search(' -> | stays ')
 
-    # Each attempt moves the newly idle clients. After a failure the server runs on, and stays drained until it is enabled.
-    - name: Move idle clients until the server is empty
-      ansible.builtin.shell: "{{ rebalance }} && {{ drain }} --wait --timeout 2"
-      delegate_to: "{{ proxy }}"
-      register: emptied
-      until: emptied is succeeded
-      retries: "{{ [release_drain_seconds | default(600) | int // 3, 1] | max }}"
-      delay: 1
-      changed_when: emptied.stdout is not match('0 clients moved')
-      ignore_errors: "{{ release_cut_clients | default(false) | bool }}"
+    - name: Empty the server
+      block:
+        # Each attempt moves the newly idle clients. The attempts end early if the server is empty, but must not be stopped.
+        - name: Move idle clients until the server is empty
+          ansible.builtin.shell: "{{ rebalance }}; {{ drain }} --wait --timeout 2"
+          delegate_to: "{{ proxy }}"
+          register: emptied
+          until: emptied is succeeded or ('do not stop' in emptied.stderr and 'is not empty' not in emptied.stderr)
+          retries: "{{ [release_drain_seconds | default(600) | int // 3, 1] | max }}"
+          delay: 1
+          changed_when: emptied.stdout is not match('0 clients moved')
 
-    - name: Give the remaining clients another server when they reconnect
-      ansible.builtin.command: tcpffee disable --host {{ server_address | quote }} --keep
-      delegate_to: "{{ proxy }}"
-      when: emptied is failed
-      changed_when: true
+      rescue:
+        - name: Enable the server if it has become the last working one
+          ansible.builtin.command: tcpffee enable --host {{ server_address | quote }}
+          delegate_to: "{{ proxy }}"
+          when: "'do not stop' in emptied.stderr"
+          changed_when: true
+
+        # The server runs on. Unless it is the last working one, it stays drained until you enable it.
+        - name: Stop the release
+          ansible.builtin.fail: { msg: "{{ emptied.stderr }}" }
+          when: "'do not stop' in emptied.stderr or not release_cut_clients | default(false) | bool"
+
+        - name: Give the remaining clients another server when they reconnect
+          ansible.builtin.command: tcpffee disable --host {{ server_address | quote }} --keep
+          delegate_to: "{{ proxy }}"
+          changed_when: true
 
     # Put the tasks of your release here. The old program must have ended after the last one.
     - name: Restart the server

@@ -30,7 +30,8 @@ pub struct Drain {
     /// Keep the group drained through reloads and restarts, until `tcpffee enable`
     #[arg(long)]
     keep: bool,
-    /// Change nothing, and exit with 1, if no other group could take the new clients
+    /// Change nothing, and exit with 1, if no other group could take the new clients; --wait
+    /// tests again at its end
     #[arg(long)]
     unless_last: bool,
     /// Show the remaining clients, and return when the group has no sticks or connections on any
@@ -47,12 +48,11 @@ pub struct Drain {
 pub fn drain(state: &StateDir, arguments: Drain) -> ExitCode {
     let (process, started) = (RunningProcess::new(state), Instant::now());
     let result = give_orders(&process, &arguments).and_then(|groups| {
-        let awaited = groups.iter().filter(|_| arguments.wait);
-        let mut results =
-            awaited.map(|(group, id)| wait(&process, (group, *id), &arguments, started));
-        results
-            .find(|it| !matches!(it, Ok(Exit::Done)))
-            .unwrap_or(Ok(Exit::Done))
+        if arguments.wait {
+            wait_for_all(&process, &groups, &arguments, started)
+        } else {
+            Ok(Exit::Done)
+        }
     });
     result.map_or_else(|failure| failure.print(), ExitCode::from)
 }
@@ -86,16 +86,87 @@ fn give_orders(
     Ok(groups)
 }
 
+/// Waits until all `groups` are empty. With `--unless-last`, then tests again that other groups can
+/// take the new clients, because another server may have died during the wait.
+fn wait_for_all(
+    process: &RunningProcess,
+    groups: &[(String, Option<u32>)],
+    arguments: &Drain,
+    started: Instant,
+) -> Result<Exit, Failure> {
+    // The line "is empty" tells the operator to stop the server, so it must wait for the second test.
+    let mut held_back = Vec::new();
+    for (group, id) in groups {
+        match wait(process, (group, *id), arguments, started)? {
+            Some(report) if arguments.unless_last => held_back.push(report),
+            Some(report) => print(&report),
+            None => {
+                // After a timeout, the operator may cut the remaining clients and stop the server.
+                if arguments.unless_last
+                    && let Err(failure) = refuse_last_server(process, groups)
+                {
+                    failure.print();
+                }
+                return Ok(Exit::Refused);
+            }
+        }
+    }
+    if arguments.unless_last {
+        refuse_last_server(process, groups)?;
+    }
+    held_back.iter().for_each(|report| print(report));
+    Ok(Exit::Done)
+}
+
+/// Fails if one of the drained `groups` has the last working server for its new clients.
+/// `rolling-release.yml` looks for the words "do not stop".
+fn refuse_last_server(
+    process: &RunningProcess,
+    groups: &[(String, Option<u32>)],
+) -> Result<(), Failure> {
+    let mut lines = Vec::new();
+    for (group, id) in groups {
+        match ask_remaining(process, group, *id)?.is_last_working {
+            Some(true) => lines.push(process.with_options(&format!(
+                "do not stop the server of group {group}: no group that could take its new clients \
+                 is Up; `tcpffee enable {}` brings it back",
+                shell_word(group)
+            ))),
+            Some(false) => {}
+            None => {
+                print(&process.with_options(
+                    "warning: the running process is an older version, which cannot test the other \
+                     groups again; see `tcpffee status` before you stop the server",
+                ));
+                break;
+            }
+        }
+    }
+    if lines.is_empty() {
+        Ok(())
+    } else {
+        Err(Failure::refused(lines))
+    }
+}
+
+fn ask_remaining(
+    process: &RunningProcess,
+    group: &str,
+    stick_id: Option<u32>,
+) -> Result<Remaining, Failure> {
+    let group = group.to_owned();
+    process.ask(Command::Remaining { group, stick_id })
+}
+
+/// Waits until `group` is empty, and returns the report about that. If the wait times out, or the
+/// group is Up again, prints the error and returns `None`.
 fn wait(
     process: &RunningProcess,
     (group, stick_id): (&str, Option<u32>),
     arguments: &Drain,
     started: Instant,
-) -> Result<Exit, Failure> {
-    let request = |stick_id| {
-        let group = group.to_owned();
-        process.ask::<Remaining>(Command::Remaining { group, stick_id })
-    };
+) -> Result<Option<String>, Failure> {
+    let request = |stick_id| ask_remaining(process, group, stick_id);
     let mut last = request(stick_id)?;
     let mut wait = Wait::new(started, arguments.timeout);
     let (mut was_empty, mut is_first_line) = (false, true);
@@ -105,16 +176,14 @@ fn wait(
             print_error(&format!(
                 "group {group} is Up again; --keep would outlast reloads and restarts"
             ));
-            return Ok(Exit::Refused);
+            return Ok(None);
         }
         // Finish only if two polls in a row find the group empty, because other nodes may have only
         // just learnt of the drain.
         if std::mem::replace(&mut was_empty, summary.is_none()) && summary.is_none() {
-            print(&format!("group {group} is empty after {waited}"));
-            last.warnings
-                .iter()
-                .for_each(|it| print(&format!("  warning: {it}")));
-            return Ok(Exit::Done);
+            let mut lines = vec![format!("group {group} is empty after {waited}")];
+            lines.extend(last.warnings.iter().map(|it| format!("  warning: {it}")));
+            return Ok(Some(lines.join("\n")));
         }
         if let Some(summary) = summary {
             if wait.has_timed_out() {
@@ -124,7 +193,7 @@ fn wait(
                 if let Some(remedy) = remedy(group, &last) {
                     print_error(&process.with_options(&remedy));
                 }
-                return Ok(Exit::Refused);
+                return Ok(None);
             }
             wait.show_progress(summary);
             if std::mem::take(&mut is_first_line)

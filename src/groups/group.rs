@@ -259,6 +259,25 @@ impl Group {
         }
     }
 
+    /// Returns why `clients` or the ports keep some new clients of `group` away from this group.
+    pub(crate) fn why_no_substitute_for(&self, group: &Group) -> Option<&'static str> {
+        self.reservation_against(group)
+            .or_else(|| (!self.targets.covers(&group.targets)).then_some("it lacks some ports"))
+    }
+
+    /// Returns why the setting `clients` keeps some new clients of `group` away from this group.
+    pub(crate) fn reservation_against(&self, group: &Group) -> Option<&'static str> {
+        let (own, group) = (&self.settings, &group.settings);
+        if own.is_reserved() {
+            let lists_all = group.clients.iter().all(|it| own.clients.contains(it));
+            (!group.is_reserved() || !lists_all)
+                .then_some("`clients` reserves it for other clients")
+        } else {
+            (group.is_reserved() && group.service.strict_clients)
+                .then_some("strict_clients keeps the clients away from it")
+        }
+    }
+
     /// Returns whether any target of the group has the host name `name`, or currently uses one of
     /// the `addresses`.
     pub(crate) fn is_at(&self, name: &str, addresses: &[IpAddr]) -> bool {

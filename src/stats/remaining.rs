@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::api::Statistics;
 use crate::cluster::ClusterView;
-use crate::groups::{Group, Status, StickId};
+use crate::groups::{Group, Groups, Status, StickId};
 use crate::proxy::Selection;
 use crate::stick_table::question::Question;
 use crate::stick_table::{Cursor, PageLimits};
@@ -23,6 +23,9 @@ pub(crate) struct Remaining {
     pub stick_id: u32,
     /// Whether the group's status is Up, which means that it still gets new clients.
     pub is_up: bool,
+    /// Whether the group is out although it passes its checks, and no group that could take its new
+    /// clients is Up. A process of 0.7.0 or older does not send this field.
+    pub is_last_working: Option<bool>,
     /// The number of sticks that still route clients to the group.
     pub sticks: u64,
     pub connections: u64,
@@ -58,6 +61,7 @@ impl Statistics {
         let mut remaining = Remaining {
             stick_id: id.0,
             is_up: group.is_some_and(|it| it.status() == Status::Up),
+            is_last_working: Some(group.is_some_and(|it| is_last_working(it, &generation.groups))),
             sticks: serving.map_or(0, |it: &Group| it.counters.sticks()),
             ..Remaining::default()
         };
@@ -98,6 +102,17 @@ impl Statistics {
         }
         Ok(remaining)
     }
+}
+
+/// Returns whether `group` is out although it passes its checks, and no substitute is Up. A substitute
+/// that is full, or has failed a single check, still counts, so that it does not stop a release.
+fn is_last_working(group: &Group, groups: &Groups) -> bool {
+    let is_substitute =
+        |it: &Group| it.status() == Status::Up && it.why_no_substitute_for(group).is_none();
+    let state = group.state();
+    state.status != Status::Up
+        && !state.may_be_dead
+        && !groups.of_service(group.service).any(is_substitute)
 }
 
 impl Remaining {

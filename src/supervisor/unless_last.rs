@@ -142,14 +142,12 @@ impl Substitutes<'_> {
             return Some(format!("it is {}: {}", other.status(), other.reason()));
         } else if self.drained.contains(&other.stick_id) {
             "this command would drain it too"
-        } else if let Some(why) = reservation_against(other, group) {
+        } else if let Some(why) = other.why_no_substitute_for(group) {
             why
-        } else if !other.targets.covers(&group.targets) {
-            "it lacks some ports"
         } else {
             return self.trouble(other).or_else(|| {
                 let first = self.groups.of_service(group.service).find(|it| {
-                    reservation_against(it, group).is_none() && self.keeps_clients_from(it, other)
+                    it.reservation_against(group).is_none() && self.keeps_clients_from(it, other)
                 })?;
                 Some(format!("new clients would go to {} first", first.title()))
             });
@@ -179,17 +177,5 @@ impl Substitutes<'_> {
             && !self.drained.contains(&first.stick_id)
             && self.trouble(first).is_some()
             && !is_passed_over
-    }
-}
-
-/// Returns why the setting `clients` keeps some new clients of `group` away from `other`.
-fn reservation_against(other: &Group, group: &Group) -> Option<&'static str> {
-    let (other, group) = (&other.settings, &group.settings);
-    if other.is_reserved() {
-        let lists_all = group.clients.iter().all(|it| other.clients.contains(it));
-        (!group.is_reserved() || !lists_all).then_some("`clients` reserves it for other clients")
-    } else {
-        (group.is_reserved() && group.service.strict_clients)
-            .then_some("strict_clients keeps the clients away from it")
     }
 }

@@ -12,7 +12,7 @@ use super::{expect, words};
 use crate::layouts::{PORT, Site, greet, in_both_layouts};
 use crate::services::Scene;
 use crate::support::cluster::network;
-use crate::support::proxy::{self, ProxyFiles};
+use crate::support::proxy::{self, CommandOutput, ProxyFiles};
 use crate::support::real::wait_check;
 use crate::support::{eventually, netns};
 
@@ -241,6 +241,94 @@ fn all_groups_of_a_host_are_drained_or_none() {
     );
 }
 
+/// The health check of a group that is out soon after its server stops.
+const QUICK_TO_FALL: &str =
+    "healthchecks = [{ port = 5280, interval = 0.3, timeout = 0.3, fall = 3 }]";
+
+/// Drains the host of "a" with `--wait`, and lets its last client leave after `meanwhile`.
+fn wait_for_host(scene: &mut Scene, meanwhile: impl FnOnce(&mut Scene)) -> CommandOutput {
+    let stick = format!("web@{}", scene.block.client(0));
+    scene.command(&format!("sticks move {stick} web/a"));
+    let line = format!("drain --host {} --unless-last", scene.block.backend(0));
+    eventually("the other group counts", || {
+        scene.proxy.subcommand(&words(&line)).code == 0
+    });
+    let (state, mark) = (scene.proxy.state().clone(), scene.proxy.log.mark());
+    let waiting = thread::spawn(move || {
+        proxy::subcommand(&state, &words(&format!("{line} --wait --timeout 1m")))
+    });
+    let log = &scene.proxy.log;
+    log.wait_after(mark, "the order", |it| {
+        it.contains("--unless-last` received")
+    });
+    meanwhile(scene);
+    scene.command(&format!("sticks remove {stick}"));
+    waiting.join().unwrap()
+}
+
+fn kill(scene: &mut Scene, server: &str) {
+    scene.stop_server(server);
+    eventually("the check takes the group out", || {
+        let reason = scene.of_group(server, "reason").to_string();
+        reason.contains("health check")
+    });
+}
+
+#[test]
+fn no_group_is_called_empty_if_the_last_substitute_dies_during_the_wait() {
+    let mut scene = Scene::start(&web(&format!(
+        "groups.b.portmap = '$b'\n{QUICK_TO_FALL}\n\
+         groups.narrow.portmap = {{ 5280 = '$c:5280' }}\n\
+         groups.reserved = {{ portmap = '$c', clients = ['192.0.2.0/24'] }}\n\
+         [services.desk]\nports = 5282\nservers = ['$a:5280', '$c:5280']"
+    )));
+    let output = wait_for_host(&mut scene, |scene| kill(scene, "b"));
+    expect(&output, 1, &["do not stop", "`tcpffee enable web/a`"]);
+    for part in ["is empty", "enable desk"] {
+        assert!(!output.text.contains(part), "{}", output.text);
+    }
+    assert_eq!(scene.of_group("a", "status"), "Draining");
+    run(&scene, "drain a --wait", 0, &["is empty"]);
+    scene.command("enable web/a");
+    assert_eq!(scene.ask(0, 5281), "a");
+}
+
+#[test]
+fn a_timeout_warns_of_the_last_working_server_too() {
+    let scene = Scene::start(&web("groups.b.portmap = '$b'"));
+    scene.command(&format!("sticks move web@{} a", scene.block.client(0)));
+    drains(&scene);
+    let line = "drain a --unless-last --wait --timeout 0.001";
+    let output = scene.proxy.subcommand(&words(line));
+    assert!(!output.text.contains("do not stop"), "{}", output.text);
+    scene.command("disable b");
+    run(&scene, line, 1, &["is not empty", "do not stop"]);
+}
+
+#[test]
+fn a_full_or_doubtful_substitute_does_not_fail_the_wait() {
+    let mut scene = Scene::start(&web(&format!(
+        "groups.b = {{ portmap = '$b', max_connections = 1, healthchecks = [{{ port = 5280, {SLOW_TO_FALL} }}] }}"
+    )));
+    let mut open = None;
+    let output = wait_for_host(&mut scene, |scene| open = Some(scene.open(1, 5280, b"")));
+    expect(&output, 0, &["is empty"]);
+
+    scene.stop_server("b");
+    wait_check(&scene.proxy, |it| it["last_result"] == "failed");
+    run(&scene, "drain a --unless-last --wait", 0, &["is empty"]);
+}
+
+#[test]
+fn a_dead_server_may_be_stopped_even_without_a_substitute() {
+    let mut scene = Scene::start(&web(&format!("groups.b.portmap = '$b'\n{QUICK_TO_FALL}")));
+    let output = wait_for_host(&mut scene, |scene| {
+        kill(scene, "b");
+        kill(scene, "a");
+    });
+    expect(&output, 0, &["is empty"]);
+}
+
 #[test]
 fn of_two_commands_at_once_only_one_drains() {
     let scene = Scene::start(&web("groups.b.portmap = '$b'"));
@@ -304,24 +392,47 @@ fn a_node_that_cannot_test_the_servers_advises_another_proxy() {
     }
 }
 
-/// The stand-in for 0.6.0 obeys the orders that 0.6.0 has, whatever their fields are.
-#[test]
-fn an_older_process_refuses_the_options_of_drain_and_rebalance() {
+/// Starts a stand-in for an older process, which responds to each command with `answer`.
+fn older_process(answer: fn(&Value) -> Value) -> (ProxyFiles, PidFile) {
     let state = ProxyFiles::new();
-    let _pid_file = PidFile::acquire(&state.pid_path()).unwrap();
+    let pid_file = PidFile::acquire(&state.pid_path()).unwrap();
     let listener = UnixListener::bind(socket_path(&state.pid_path())).unwrap();
     thread::spawn(move || {
         for stream in listener.incoming().map(Result::unwrap) {
             let line = BufReader::new(&stream).lines().next().unwrap().unwrap();
-            let command = serde_json::from_str::<Value>(&line).unwrap()["command"].take();
-            let answer = if command["drain"].is_object()
-                || command["sticks_rebalance"]["start"].is_object()
-            {
-                json!({ "kind": "done", "text": "obeyed" })
-            } else {
-                json!({ "kind": "failed", "text": "no such request: unknown variant", "exit": 1 })
-            };
-            writeln!(&stream, "{answer}").unwrap();
+            let request = serde_json::from_str::<Value>(&line).unwrap();
+            writeln!(&stream, "{}", answer(&request["command"])).unwrap();
+        }
+    });
+    (state, pid_file)
+}
+
+/// The stand-in responds as 0.7.0 does.
+#[test]
+fn the_wait_warns_if_an_older_process_cannot_test_again() {
+    let (state, _pid_file) = older_process(|command| {
+        let data = if command["remaining"].is_object() {
+            json!({
+                "stick_id": 0, "is_up": false, "sticks": 0, "connections": 0, "by_node": [],
+                "clients": [], "everybody": null, "doubts": [], "warnings": [],
+            })
+        } else {
+            json!([{ "handle": "a", "stick_id": 0, "text": "drained", "lines": [] }])
+        };
+        json!({ "kind": "done", "text": "", "data": data })
+    });
+    let output = proxy::subcommand(&state, &words("drain a --unless-last --wait"));
+    expect(&output, 0, &["older version", "is empty"]);
+}
+
+/// The stand-in for 0.6.0 obeys the orders that 0.6.0 has, whatever their fields are.
+#[test]
+fn an_older_process_refuses_the_options_of_drain_and_rebalance() {
+    let (state, _pid_file) = older_process(|command| {
+        if command["drain"].is_object() || command["sticks_rebalance"]["start"].is_object() {
+            json!({ "kind": "done", "text": "obeyed" })
+        } else {
+            json!({ "kind": "failed", "text": "no such request: unknown variant", "exit": 1 })
         }
     });
     for (line, option) in [
@@ -399,4 +510,33 @@ fn in_a_pair_only_the_holder_of_the_source_address_drains() {
     expect(&run(2, "sticks rebalance --group 0"), 1, &parts[1..]);
     expect(&run(2, "sticks rebalance"), 0, &parts[1..]);
     expect(&run(1, "sticks rebalance --group 0"), 0, &[]);
+}
+
+#[test]
+#[ignore = "needs root"]
+fn in_a_pair_the_node_that_runs_no_checks_follows_the_verdicts_after_the_wait() {
+    let mut site = Site::new(&[1, 2]);
+    let [mut drained, mut other] = [0, 1].map(|it| site.server(it, &[PORT], greet));
+    let holder = site.cluster.network.node(1);
+    holder.ip("address add 10.77.0.50 dev eth0");
+    site.start(
+        "ports = 5290\ngroups.0.portmap = '$0'\ngroups.1.portmap = '$1'\nfreebind = true\n\
+         bind_source = '10.77.0.50'\nhealthchecks = [{ interval = 1, timeout = 1 }]",
+    );
+    let run = |node, line| site.cluster.node(node).subcommand(&words(line));
+    for line in ["enable 1 --wait", "drain 0 --keep --unless-last --wait"] {
+        expect(&run(1, line), 0, &[]);
+    }
+    let wait = "drain 0 --keep --unless-last --wait";
+    other.stop_listening();
+    site.wait_statuses(&["Draining"; 2]);
+    for node in [1, 2] {
+        expect(&run(node, wait), 1, &["do not stop"]);
+    }
+    drained.stop_listening();
+    for node in [1, 2] {
+        eventually("the dead server may be stopped", || {
+            run(node, wait).code == 0
+        });
+    }
 }

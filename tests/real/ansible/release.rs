@@ -10,6 +10,7 @@ use super::{Ansible, PORT, group, locked, proxy_line};
 use crate::operators::expect;
 use crate::support::host::Host;
 use crate::support::proxy::CommandOutput;
+use crate::support::wait::{PATIENCE, holds_within};
 use crate::support::{
     AddressBlock, Backend, HostNames, Proxy, Settings, Traffic, cannot_run, client, eventually,
     http,
@@ -204,6 +205,52 @@ fn a_release_cuts_a_connected_client_only_if_allowed() {
     expect(&output, 0, &[]);
     assert_eq!(farm.restarts(), [(0, 1), (1, 1)]);
     assert_eq!(farm.group(0)["status"], "Up");
+}
+
+/// Runs the play, and kills server 1 while server 0 drains. Server 0's only client then leaves, or
+/// stays.
+fn release_while_the_other_server_dies(arguments: &str, does_client_leave: bool) {
+    let farm = Farm::start(&[QUICK_CHECK; 2], Release::Good);
+    let (_, stream) = client::greet(farm.block.client(0), farm.block.listener(PORT))
+        .expect("the client is served");
+    assert_eq!(farm.group(0)["sticks"], 1);
+    let (servers, statistics) = (&farm.servers, farm.proxy.statistics());
+    let output = std::thread::scope(|scope| {
+        let play = scope.spawn(|| farm.release(&["-e", arguments]));
+        while !play.is_finished() && !holds_within(PATIENCE, || farm.group(0)["status"] != "Up") {}
+        locked(servers)[1] = None;
+        eventually("the server is out", || {
+            group(statistics, 1)["status"] != "Up"
+        });
+        if does_client_leave {
+            drop(stream);
+            let client = farm.block.client(0).to_string();
+            expect(
+                &farm.proxy.subcommand(&["sticks", "remove", &client]),
+                0,
+                &[],
+            );
+        }
+        play.join().unwrap()
+    });
+    expect(&output, 2, &["do not stop"]);
+    assert_eq!(output.text.contains("is not empty"), !does_client_leave);
+    assert_eq!(farm.restarts(), []);
+    assert_eq!(farm.group(0)["status"], "Up");
+}
+
+#[test]
+#[ignore = "needs ansible-core"]
+fn a_release_enables_an_empty_server_and_stops_if_the_other_has_died() {
+    for may_cut in [false, true] {
+        release_while_the_other_server_dies(&format!("release_cut_clients={may_cut}"), true);
+    }
+}
+
+#[test]
+#[ignore = "needs ansible-core"]
+fn a_release_cuts_no_client_of_the_last_working_server() {
+    release_while_the_other_server_dies("release_cut_clients=true release_drain_seconds=6", false);
 }
 
 #[test]
