@@ -1,12 +1,12 @@
-//! The everyday jobs of docs/OPERATING.md.
+//! The everyday jobs of docs/OPERATING.md. `server_jobs.rs` and `node_jobs.rs` run the longer ones.
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 
 use super::page::{of_markdown, read};
 use super::stage::Machine;
 use crate::support::{Backend, client, eventually};
 
-const PORTS: &[u16] = &[5280, 5281, 5282];
+pub const PORTS: &[u16] = &[5280, 5281, 5282];
 const NAMES: [&str; 4] = ["alder", "birch", "cedar", "dogwood"];
 
 /// The page's section "Everyday jobs".
@@ -25,14 +25,17 @@ fn jobs() -> Vec<(String, Vec<String>)> {
 }
 
 /// All examples of the job with this title.
-fn job<const N: usize>(title: &str) -> [String; N] {
+pub fn job<const N: usize>(title: &str) -> [String; N] {
     let (_, examples) = jobs().into_iter().find(|it| it.0 == title).unwrap();
     examples.try_into().expect("the test runs every example")
 }
 
 #[test]
 fn every_job_with_an_example_has_a_test() {
-    let tests = read("tests/examples/jobs.rs");
+    let files = ["jobs.rs", "server_jobs.rs", "node_jobs.rs"];
+    let tests = files
+        .map(|name| read(&format!("tests/examples/{name}")))
+        .concat();
     for (title, examples) in jobs() {
         let has_test = tests.contains(&format!("job(\"{title}\")"));
         assert!(has_test || examples.is_empty(), "no test runs {title}");
@@ -40,32 +43,32 @@ fn every_job_with_an_example_has_a_test() {
 }
 
 /// The example configuration, with sticks that outlast a test.
-fn example_file() -> String {
+pub fn example_file() -> String {
     read("tcpffee.toml").replace("\nexpiration = 10", "\nexpiration = 300")
 }
 
-fn loopback(last: u8) -> Ipv4Addr {
+pub fn loopback(last: u8) -> Ipv4Addr {
     Ipv4Addr::new(127, 0, 0, last)
 }
 
-fn proxy(port: u16) -> SocketAddr {
+pub fn proxy(port: u16) -> SocketAddr {
     (Ipv4Addr::LOCALHOST, port).into()
 }
 
 /// A machine with a running tcpffee, and the servers of [`NAMES`].
-struct Site {
-    machine: Machine,
-    _servers: Vec<Backend>,
+pub struct Site {
+    pub machine: Machine,
+    pub servers: Vec<Backend>,
 }
 
 impl Site {
-    fn start(file: &str) -> Site {
+    pub fn start(file: &str) -> Site {
         let machine = Machine::new();
         let server = |(name, last)| machine.server(name, loopback(last), PORTS);
-        let _servers = Vec::from_iter(NAMES.into_iter().zip(11..).map(server));
+        let servers = Vec::from_iter(NAMES.into_iter().zip(11..).map(server));
         machine.configure(file);
         machine.stand_in("journalctl", "cat /run/log");
-        let site = Site { machine, _servers };
+        let site = Site { machine, servers };
         site.run(": >/etc/default/tcpffee");
         site.start_unit();
         site
@@ -81,21 +84,25 @@ impl Site {
     }
 
     /// Runs commands that must succeed, and returns their output.
-    fn run(&self, commands: impl AsRef<str>) -> String {
+    pub fn run(&self, commands: impl AsRef<str>) -> String {
         // Do not wait until the clients have been idle for 10 s.
         let commands = commands.as_ref().replace("rebalance", "rebalance --idle 0");
-        let output = self.machine.shell(&commands);
-        assert!(output.is_success, "{commands}\n{}", output.text);
-        output.text
+        self.machine.ok(&commands)
     }
 
     /// The server of the client 127.0.0.`last`.
-    fn server_of(&self, last: u8) -> String {
+    pub fn server_of(&self, last: u8) -> String {
         self.machine.ask(loopback(last), proxy(PORTS[0]))
     }
 
+    /// Connects the client 127.0.0.`last`. Returns its server and the open connection.
+    pub fn connect(&self, last: u8) -> (String, TcpStream) {
+        let greet = move || client::greet(loopback(last).into(), proxy(PORTS[0]));
+        self.machine.host().run(greet).unwrap()
+    }
+
     /// Lets this many clients connect and leave. Returns how many each server had.
-    fn load(&self, clients: u8) -> [usize; 4] {
+    pub fn load(&self, clients: u8) -> [usize; 4] {
         let answers = Vec::from_iter((1..=clients).map(|last| self.server_of(last)));
         eventually("all clients have left", || {
             self.run("tcpffee connections --json").is_empty()
@@ -111,7 +118,6 @@ fn the_everyday_jobs_work_as_printed() {
     let [new_group, add] = job("Add a server and give it load");
     let [update] = job("Update the proxy");
     let [history] = job("Find a client's history");
-    let [back_up] = job("Backup and restore");
     // `enable --wait` needs a check.
     let file = example_file() + "[[groups.1.healthchecks]]\ninterval = 1\n";
     let site = Site::start(&file);
@@ -124,8 +130,6 @@ fn the_everyday_jobs_work_as_printed() {
     assert_eq!(site.load(12), [4, 4, 4, 0]);
     site.machine.configure(&(file + &new_group));
     site.run(add);
-    assert_eq!(site.load(12), [3; 4]);
-    site.run(back_up);
     assert_eq!(site.load(12), [3; 4]);
     site.run("tcpffee sticks move 127.0.0.5 birch; tcpffee disable birch");
     assert_eq!(site.load(12)[1], 0);
@@ -169,17 +173,21 @@ fn a_second_service_leaves_the_clients_of_the_first_alone() {
 
 #[test]
 #[ignore = "needs root"]
+fn a_second_service_needs_no_expiration_at_the_top_level() {
+    let [service, commands] = job("Add a second service");
+    let file = "bind_addr = '127.0.0.1'\nports = 5280\nsticky = false\nservers = ['127.0.0.11']\n";
+    let site = Site::start(file);
+    site.machine.configure(&format!("{file}{service}"));
+    site.run(commands);
+}
+
+#[test]
+#[ignore = "needs root"]
 fn a_blocked_client_loses_its_connections_and_gets_no_new_ones() {
     let [deny, commands] = job("Block a client now");
     let site = Site::start(&example_file());
     let host = site.machine.host();
-    let [blocked, other] = [5, 6].map(|last| {
-        host.run(move || {
-            client::greet(loopback(last).into(), proxy(PORTS[0]))
-                .unwrap()
-                .1
-        })
-    });
+    let [blocked, other] = [5, 6].map(|last| site.connect(last).1);
     site.machine.configure(&(deny + &example_file()));
     site.run(commands);
     assert!(client::is_reset(

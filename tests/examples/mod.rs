@@ -12,5 +12,8 @@ mod guides;
 mod jobs;
 pub(crate) mod links;
 mod manuals;
+mod node_jobs;
 pub mod page;
+mod pair;
+mod server_jobs;
 mod stage;

@@ -106,6 +106,13 @@ impl Machine {
         })
     }
 
+    /// Runs commands that must succeed, and returns their output.
+    pub fn ok(&self, commands: &str) -> String {
+        let output = self.shell(commands);
+        assert!(output.is_success, "{commands}\n{}", output.text);
+        output.text
+    }
+
     /// Runs a command until the machine is dropped.
     pub fn background(&self, arguments: &[&str]) {
         let words: Vec<String> = WITH_ITS_PARENT
