@@ -155,11 +155,19 @@ fn a_restored_node_of_a_pair_gets_the_sticks_and_orders_of_the_survivor() {
     let before = first_servers(&pair.switch);
     let ([broken, survivor], switch) = (pair.nodes, &pair.switch);
     broken.ok("tcpffee drain 10.77.0.100 --keep");
+    // On a busy machine, a node can serve alone for a moment, and share its changes only later.
+    eventually("the survivor has all sticks, and the order", || {
+        let sticks = survivor.shell("tcpffee sticks export").text;
+        let known = CLIENTS.filter(|&last| sticks.contains(&format!("{} ", address(last))));
+        known.count() == CLIENTS.len() && survivor.shell("tcpffee status").text.contains("Draining")
+    });
     switch.host().ip("link delete node1");
     drop(broken);
     eventually("the survivor forms a cluster", || {
         survivor.shell(&form_cluster).is_success
     });
+    // Until the new cluster has a leader, known clients can get other servers; see docs/LIMITS.md.
+    await_healthy(&survivor);
     expect_same_servers(switch, &before);
 
     let restored = new_node(switch, 1);
