@@ -47,12 +47,16 @@ fn a_finished_upload_stays_in_the_queue_but_a_cut_one_leaves() {
 #[ignore = "takes long, needs root"]
 fn a_waiting_download_frees_its_slot_but_a_drain_waits_for_it() {
     in_new_namespace(|| {
-        let rig = Rig::start(|it, _| {
+        let mut rig = Rig::start(|it, _| {
             it.set("expiration", 1)
                 .set("queue_timeout", 60)
                 .group_set(0, "max_connections", 1)
         });
         let waiting = [SMALL, LARGE].map(|size| rig.transfer(Way::Download, size, Leaving::Closes));
+        drop(rig.connect(Way::Download));
+        rig.proxy
+            .reload_ok(&rig.settings.clone().set("queue_timeout", 50));
+        drop(rig.connect(Way::Download));
         let drain = |timeout| {
             rig.proxy
                 .subcommand(&["drain", "0", "--wait", "--timeout", timeout])

@@ -9,7 +9,8 @@ use socket2::Socket;
 
 use super::{LARGE, Leaving, PAUSE, Rig, SEED, SMALL, Transfer, Way, vanish};
 use crate::support::client::{self, StreamEnd};
-use crate::support::netns::in_new_namespace;
+use crate::support::netns::{in_new_namespace, sysctl};
+use crate::support::proxy::binary;
 use crate::support::rng::Rng;
 use crate::support::{bulk, eventually, http, scaled};
 
@@ -191,8 +192,18 @@ fn the_senders_reset_is_passed_on_but_not_one_that_a_probe_has_drawn() {
         let closed = ways.map(|way| rig.transfer(way, 1_000, Leaving::Closes));
         assert_eq!(rig.ends(2), ["client_finished", "target_finished"]);
 
-        let rig = Rig::start(|it, _| it.set("tcp_keepalive", 600));
-        let reset = ways.map(|way| rig.transfer(way, 1_000, Leaving::ResetsAfterFin));
+        // These senders reset by themselves, after most of the silence that precedes a probe.
+        let rig = Rig::start(|it, _| it.set("tcp_keepalive", 12));
+        let reset = ways.map(|way| {
+            let [sender, receiver] = rig.connect(way);
+            let still_open = sender.try_clone().unwrap();
+            (
+                Transfer::start([sender, receiver], 1_000, Leaving::ResetsAfterFin),
+                still_open,
+            )
+        });
+        sleep(Duration::from_secs(7));
+        let reset = reset.map(|(transfer, _)| transfer);
         assert_eq!(rig.ends(2), ["client_reset", "target_reset"]);
         eventually("both are reset", || reset.iter().all(Transfer::is_reset));
         assert!(!closed.iter().any(Transfer::is_reset));
@@ -208,8 +219,13 @@ fn a_receiver_that_is_blocked_in_a_write_is_reset_but_not_one_that_writes_little
         let blocked = [Way::Download, Way::Upload, Way::UnixUpload]
             .map(|way| rig.transfer(way, LARGE, Leaving::Closes));
         let talkative = rig.transfers(Leaving::Closes);
+        let waking = rig.transfers(Leaving::Closes);
+        // With small buffers, a writer is blocked after few bytes.
+        sysctl("net.ipv4.tcp_rmem", "4096 16384 16384");
+        let tight_rig = Rig::of_program(binary(), |it, _| it);
+        let tight = tight_rig.transfer(Way::Upload, SMALL, Leaving::ResetsAfterFin);
         scope(|scope| {
-            for transfer in &blocked {
+            for transfer in blocked.iter().chain([&tight]) {
                 scope.spawn(|| {
                     let error = bulk::send(&transfer.receiver, SEED, 1 << 30).unwrap_err();
                     assert!(client::is_reset(&error), "{}: {error}", transfer.name);
@@ -224,6 +240,15 @@ fn a_receiver_that_is_blocked_in_a_write_is_reset_but_not_one_that_writes_little
             sleep(PAUSE);
         });
         talkative.iter().for_each(Transfer::expect_whole);
+        for transfer in &waking {
+            let is_tcp = transfer.receiver.local_addr().unwrap().is_ipv4();
+            // A small upload to a Unix socket is complete, and that socket is closed.
+            if is_tcp || transfer.size == LARGE {
+                bulk::send(&transfer.receiver, SEED, 20_000).unwrap();
+            }
+        }
+        sleep(PAUSE / 10);
+        waking.iter().for_each(Transfer::expect_whole);
     });
 }
 

@@ -253,9 +253,9 @@ impl<T: Transport> Session<T> {
     }
 
     /// Handles the timer in a protocol-specific state. First checks the client's stick and whether
-    /// the server is alive, if the group requires that. An established session does not time out
-    /// while an unconfirmed stick keeps it from relaying, because its peers are not to blame for
-    /// the silence.
+    /// the server is alive, if the group requires that. An established session without a reset does
+    /// not time out while an unconfirmed stick keeps it from relaying, because its peers are not to
+    /// blame for the silence.
     pub(super) fn guarded_timer(&mut self, cx: &mut Context) -> Step {
         // Check the stick before checking whether the server responds. A server that responds again
         // must not get back a client that has moved to another group.
@@ -364,11 +364,13 @@ impl<T: Transport> Session<T> {
 
     /// Counts an admitted session towards `max_connections_per_client` and its group's
     /// `max_connections`, if it is not counted yet. A session whose server has stopped responding
-    /// is not counted.
+    /// is not counted, and one whose server has left needs no place in its group.
     pub(super) fn count_in_limits(&mut self, cx: &Context) {
         if !self.is_silent() {
             self.count_client(cx);
-            self.count_slot(cx);
+            if !T::has_server_left(self) {
+                self.count_slot(cx);
+            }
         }
     }
 }

@@ -156,6 +156,10 @@ pub trait Transport: Sized {
     fn is_closed_by_server(_session: &Session<Self>) -> bool {
         false
     }
+    /// Returns whether the server has finished its stream, and its connection no longer exists.
+    fn has_server_left(_session: &Session<Self>) -> bool {
+        false
+    }
     /// Returns how long the server has been silent, and what it has left unacknowledged.
     fn server_state(session: &Session<Self>, now: Millis) -> PeerState;
     /// Releases the protocol-specific resources of a session that is ending.

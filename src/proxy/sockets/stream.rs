@@ -11,6 +11,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::{Errno, ioctl_fionread};
 use rustix::net::{Shutdown, shutdown, sockopt};
 
+use super::direction::BUFFER_BYTES;
 use super::pace::Pace;
 use crate::net::channel::{Descriptor, Incoming, Outgoing};
 use crate::net::sys;
@@ -67,8 +68,9 @@ enum Nagle {
 const MIN_UNANSWERED: u32 = 3;
 /// The number of retransmissions that take Linux at least 100 s.
 const RETRANSMITS_IN_100_S: u8 = 9;
-/// A peer with this many unread bytes in our socket may be blocked in a write.
-const BLOCKED_BYTES: u64 = 16 * 1024;
+/// A peer with this many unread bytes in our socket may be blocked in a write. A single read
+/// removes any smaller number.
+const BLOCKED_BYTES: u64 = BUFFER_BYTES as u64;
 
 /// Whether the peer of a TCP connection still acknowledges data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -169,9 +171,19 @@ impl Stream {
         (!is_repeating).then(|| Duration::from_millis(info.tcpi_last_data_sent.into()))
     }
 
+    /// Returns how long ago the peer's latest bytes arrived. Returns `None` for a Unix socket.
+    pub fn time_since_arrival(&self) -> Option<Duration> {
+        let info = sys::tcp_info(&self.socket).ok()?;
+        Some(Duration::from_millis(info.tcpi_last_data_recv.into()))
+    }
+
     /// Returns whether the peer has sent so many unread bytes that it may be blocked in a write.
     pub fn may_be_blocked(&self) -> bool {
-        ioctl_fionread(&self.socket).is_ok_and(|unread| unread >= BLOCKED_BYTES)
+        // TCP closes its window only if the receive buffer is over half full. Small packets or a
+        // small buffer reach that point with few bytes.
+        let memory = sys::get_option(&self.socket, libc::SOL_SOCKET, libc::SO_MEMINFO);
+        memory.is_ok_and(|[used, size]: [u32; 2]| used >= size / 2)
+            || ioctl_fionread(&self.socket).is_ok_and(|unread| unread >= BLOCKED_BYTES)
     }
 
     /// Returns whether the peer has reset the connection or vanished before the end of its stream.
@@ -179,15 +191,15 @@ impl Stream {
         self.is_reset && !self.has_ended
     }
 
-    /// Returns whether this peer, which is gone, had closed normally, and only a probe has found
-    /// it gone. Keep-alive probes are sent after `probe_after` of silence.
-    pub fn has_left_quietly(&self, probe_after: Duration) -> bool {
-        let was_probed = || {
-            // An evacuation sends a probe at once. Its reset is the new socket's only segment.
-            sys::tcp_info(&self.socket).is_ok_and(|it| it.tcpi_segs_in <= 1)
-                || sys::peer_state(&self.socket).is_ok_and(|it| it.silent >= probe_after / 2)
-        };
-        self.has_ended && was_probed() && sys::unsent_bytes(&self.socket).is_ok_and(|it| it == 0)
+    /// Returns whether this peer, which is gone, had closed normally and acknowledged everything,
+    /// and only a probe has found it gone.
+    pub fn has_left_quietly(&self) -> bool {
+        // The kernel's count of unanswered keep-alive probes outlasts the reset. An evacuation's probe
+        // is not counted, but its reset is then the only segment that the new socket has received.
+        let was_probed = |it: libc::tcp_info| it.tcpi_probes > 0 || it.tcpi_segs_in <= 1;
+        self.has_ended
+            && sys::tcp_info(&self.socket).is_ok_and(was_probed)
+            && sys::unsent_bytes(&self.socket).is_ok_and(|it| it == 0)
     }
 
     /// Shuts down the socket's write side, which sends a FIN. Returns false if the peer has reset

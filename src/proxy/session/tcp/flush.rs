@@ -16,8 +16,7 @@ use rustix::net::{RecvFlags, recv};
 
 use super::{Flush, Stage, Tcp};
 use crate::proxy::End;
-use crate::proxy::decide::silence::PROBE_INTERVAL;
-use crate::proxy::session::{Session, Side, State, Step};
+use crate::proxy::session::{Session, Side, State, Step, Transport};
 use crate::proxy::sockets::direction::Flow;
 use crate::proxy::sockets::stream::Stream;
 use crate::proxy::worker::Context;
@@ -39,7 +38,7 @@ impl Session<Tcp> {
         let State::Own(Stage::Relaying(mut relay)) = self.state else {
             return Ok(());
         };
-        let is_finished = self.is_finished(survivor.other());
+        let is_finished = self.has_fin_from(survivor.other());
         let tcp = &mut self.transport;
         let (receiver, to_survivor, back) = match survivor {
             Side::Client => (
@@ -106,8 +105,8 @@ impl Session<Tcp> {
         Ok(())
     }
 
-    /// Returns the side that has not reset the connection, or `None` if neither side has. If both
-    /// have, returns the target.
+    /// Returns the side that has not reset the connection, or `None` if there was no reset. If both
+    /// sides have reset it, returns the target.
     pub(super) fn survivor(&self) -> Option<Side> {
         if self.transport.client.is_reset {
             Some(Side::Target)
@@ -123,13 +122,18 @@ impl Session<Tcp> {
         survivor: Side,
         since: Millis,
     ) -> (Millis, End) {
-        let earliest = since + RESET_PATIENCE;
-        let may_read = |it: &Stream| !it.is_reset && !it.may_be_blocked();
-        if self.is_finished(survivor.other())
-            && self.stream(survivor).is_some_and(may_read)
+        let mut earliest = since + RESET_PATIENCE;
+        let waiting = self.stream(survivor).filter(|it| !it.is_reset);
+        if let Some(stream) = waiting.filter(|_| self.has_fin_from(survivor.other()))
             && let Some((deadline, end)) = self.idle_deadline(cx, since, true)
         {
-            return (deadline.max(earliest), end);
+            if !stream.may_be_blocked() {
+                return (deadline.max(earliest), end);
+            }
+            // A survivor is not blocked while its bytes still arrive, and may read after its write.
+            if let Some(pause) = stream.time_since_arrival() {
+                earliest = earliest.max(deadline.min(cx.now - pause + RESET_PATIENCE));
+            }
         }
         (earliest, self.reset_end(survivor))
     }
@@ -137,7 +141,7 @@ impl Session<Tcp> {
     /// Gives up the session's place within its group's `max_connections`, if the server has
     /// finished its stream and is gone. The client may pause for long, and uses the server no more.
     pub(super) fn release_gone_server(&mut self, cx: &mut Context) {
-        if self.survivor() == Some(Side::Client) && self.is_finished(Side::Target) {
+        if Tcp::has_server_left(self) {
             self.release_slot(cx);
         }
     }
@@ -147,7 +151,7 @@ impl Session<Tcp> {
     /// long before [`Stream::may_be_blocked`] notices.
     pub(super) fn drop_unix_answers(&self, cx: &mut Context) {
         if let Some(server) = self.target.as_ref().filter(|it| it.is_unix)
-            && self.is_finished(Side::Client)
+            && self.has_fin_from(Side::Client)
             && self.transport.to_client.flow == Flow::Ended
             && !server.may_be_blocked()
         {
@@ -171,13 +175,8 @@ impl Session<Tcp> {
     /// Returns the end reason for a connection with nothing more to deliver to `survivor`. The
     /// reason decides whether `survivor` is reset.
     fn flushed_end(&self, survivor: Side) -> End {
-        let probe_after = if survivor == Side::Client && self.is_probing() {
-            PROBE_INTERVAL
-        } else {
-            self.config().tcp_keepalive
-        };
         let gone = self.stream(survivor.other());
-        if !gone.is_some_and(|it| it.has_left_quietly(probe_after)) {
+        if !gone.is_some_and(Stream::has_left_quietly) {
             self.reset_end(survivor)
         } else if self.stream(survivor).is_some_and(|it| it.is_reset) {
             self.reset_end(survivor.other())
@@ -187,7 +186,7 @@ impl Session<Tcp> {
     }
 
     /// Returns whether the FIN of `sender` has arrived before any reset.
-    pub(super) fn is_finished(&self, sender: Side) -> bool {
+    pub(super) fn has_fin_from(&self, sender: Side) -> bool {
         self.stream(sender).is_some_and(|it| it.has_ended)
     }
 

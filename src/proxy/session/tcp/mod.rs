@@ -416,6 +416,11 @@ impl Transport for Tcp {
             || target.is_some_and(|it| it.end_in_sight || it.is_reset)
     }
 
+    fn has_server_left(session: &Session<Tcp>) -> bool {
+        let target = session.target.as_ref();
+        target.is_some_and(|it| it.has_ended && it.is_reset)
+    }
+
     fn server_state(session: &Session<Tcp>, _: Millis) -> PeerState {
         let target = session.target.as_ref().filter(|target| !target.is_unix);
         let state = target.and_then(|target| sys::peer_state(&target.socket).ok());
@@ -423,18 +428,13 @@ impl Transport for Tcp {
     }
 
     fn release(session: &mut Session<Tcp>, cx: &mut Context, end: End) {
-        let Tcp {
-            client,
-            to_target,
-            to_client,
-        } = &mut session.transport;
-        if !matches!(end, End::ClientFinished | End::TargetFinished) {
-            reset_at_close(&client.socket);
-            if let Some(target) = &session.target {
-                reset_at_close(&target.socket);
-            }
+        let is_normal = matches!(end, End::ClientFinished | End::TargetFinished);
+        // A lost peer may still be alive. It must get no FIN, because bytes for it were dropped.
+        for stream in session.streams().filter(|it| !is_normal || it.is_lost) {
+            reset_at_close(&stream.socket);
         }
-        for direction in [to_target, to_client] {
+        let tcp = &mut session.transport;
+        for direction in [&mut tcp.to_target, &mut tcp.to_client] {
             direction.discard(&mut cx.buffers.pipes, &cx.shared.buffered);
         }
     }

@@ -214,7 +214,7 @@ impl Session<Tcp> {
     /// need longer than a timeout for the bytes that the relay has already written.
     fn note_slow_delivery(&mut self, now: Millis) {
         let sides = [Side::Client, Side::Target].into_iter();
-        let receivers = sides.filter(|it| self.is_finished(it.other()));
+        let receivers = sides.filter(|it| self.has_fin_from(it.other()));
         let pauses = receivers.filter_map(|it| self.stream(it)?.time_since_delivery());
         if let (Some(pause), State::Own(Stage::Relaying(relay))) = (pauses.min(), &mut self.state) {
             relay.last_activity = relay.last_activity.max(now - pause);
