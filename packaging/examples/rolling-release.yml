@@ -1,7 +1,7 @@
 # An Ansible play that restarts the servers behind tcpffee one at a time, while the others serve all clients.
-# The play stops at a service's last working server, which stays in, or is enabled again if the others die
-# while it drains. A broken release stops the play at the first server, which stays out. Mend the release,
-# and run the play again.
+# The play stops at a service's last working server, which stays in. If the others die while it drains, it is
+# enabled again when the wait ends. A broken release stops the play at the first server, which stays out. Mend
+# the release, and run the play again.
 #
 #   ansible-playbook -i inventory rolling-release.yml -e release_unit=myapp
 #

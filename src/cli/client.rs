@@ -227,9 +227,11 @@ impl ProcessOption {
         let mut parts = text.split(PROGRAM);
         let mut result = parts.next().unwrap_or_default().to_owned();
         for part in parts {
+            // A status reason, such as "drained by an operator (tcpffee drain)", advises nothing.
+            let is_reason = result.ends_with("by an operator (");
             result += PROGRAM;
             let word = part.split(|c: char| !c.is_alphanumeric()).next();
-            if self.subcommands.iter().any(|it| Some(&**it) == word) {
+            if !is_reason && self.subcommands.iter().any(|it| Some(&**it) == word) {
                 result += &format!("{} ", self.words);
             }
             result += part;
@@ -252,6 +254,7 @@ mod tests {
         for text in [
             "tcpffee 1.0.0 ready",
             "tcpffee runs under init",
+            "drained by an operator (tcpffee drain --keep)",
             "tcpffee run my.toml --state ./state",
             "`tcpffee --name y status`",
         ] {

@@ -106,12 +106,14 @@ impl Statistics {
 
 /// Returns whether `group` is out although it passes its checks, and no substitute is Up. A substitute
 /// that is full, or has failed a single check, still counts, so that it does not stop a release.
+/// A group that the file disables is out for good, so nobody depends on it.
 fn is_last_working(group: &Group, groups: &Groups) -> bool {
     let is_substitute =
         |it: &Group| it.status() == Status::Up && it.why_no_substitute_for(group).is_none();
     let state = group.state();
     state.status != Status::Up
         && !state.may_be_dead
+        && !group.settings.disabled
         && !groups.of_service(group.service).any(is_substitute)
 }
 

@@ -392,6 +392,14 @@ fn a_node_that_cannot_test_the_servers_advises_another_proxy() {
     }
 }
 
+#[test]
+fn a_group_that_the_file_disables_does_not_fail_the_wait() {
+    let mut scene = Scene::start(&web("groups.b.portmap = '$b'\n\
+         [services.retired]\nports = 5282\nservers = ['$a:5280']\ndisabled = true"));
+    let output = wait_for_host(&mut scene, |_| {});
+    expect(&output, 0, &["is empty"]);
+}
+
 /// Starts a stand-in for an older process, which responds to each command with `answer`.
 fn older_process(answer: fn(&Value) -> Value) -> (ProxyFiles, PidFile) {
     let state = ProxyFiles::new();
