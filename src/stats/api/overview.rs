@@ -36,7 +36,7 @@ pub fn overview(request: &Request<'_>) -> Result<Response, Response> {
 #[cfg_attr(test, derive(ToSchema))]
 pub struct Overview {
     /// The version of tcpffee.
-    #[cfg_attr(test, schema(example = "0.7.1"))]
+    #[cfg_attr(test, schema(example = "0.8.0"))]
     pub version: String,
     /// This node's id in its cluster, a MAC address; null for a standalone node.
     #[cfg_attr(test, schema(example = "02:00:00:00:00:01"))]
