@@ -146,9 +146,7 @@ impl World {
     }
 
     fn node_faults(&mut self, host: usize) {
-        let others = (0..self.hosts.len()).filter(|&other| other != host);
-        let connected = others.filter(|&other| self.is_connected(other)).count();
-        let majority_stays = connected > self.hosts.len() / 2;
+        let majority_stays = self.is_majority(|it| it != host && self.is_connected(it));
         if self.is_connected(host) && majority_stays {
             if self.rng.chance_ppm(self.odds.cut) {
                 let lasts = self.rng.between(200, 12_000);
@@ -179,8 +177,7 @@ impl World {
     }
 
     fn elect(&mut self) {
-        let connected = (0..self.hosts.len()).filter(|&host| self.is_connected(host));
-        let has_majority = connected.count() > self.hosts.len() / 2;
+        let has_majority = self.is_majority(|it| self.is_connected(it));
         let is_lost = |&leader: &usize| !self.is_connected(leader) || !has_majority;
         if self.leader.as_ref().is_some_and(is_lost) {
             // The leader is cut off or has no majority. The other nodes elect a new leader after a

@@ -46,6 +46,8 @@ const CHECK_INTERVAL_MS: u64 = 200;
 pub struct Machine {
     pub id: NodeId,
     pub is_witness: bool,
+    /// Whether the node is listed, but has never connected. It has then stated no version, and does not vote.
+    pub is_newcomer: bool,
     /// The parameters from which the node's configuration is generated, except for its groups.
     pub odds: Odds,
     pub file: File,
@@ -250,6 +252,13 @@ impl Host {
         if let Some(grant) = self.pending_lease.take_if(|it| it.commit.0 <= self.applied) {
             self.lease.granted(grant);
         }
+    }
+
+    /// Ends the lease and empties the replica, as a running node does whose Raft store is rejected.
+    pub fn replace_state_machine(&mut self) {
+        self.lease.end();
+        self.state = machine::machine(Arc::clone(&self.replica), self.machine.id, Box::new(()));
+        (self.pending_lease, self.applied) = (None, 0);
     }
 
     pub fn generation(&self) -> Arc<Generation> {

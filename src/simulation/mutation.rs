@@ -83,6 +83,12 @@ pub enum Mutation {
     ClaimsWithoutAsking,
     /// The node keeps its connections when another node's claim moves the stick of "everybody".
     KeepsOverruledConnections,
+    /// The node takes a member that has stated no version for one that reads only version 1.
+    CountsSilentMembers,
+    /// `cluster form` empties the node's replica, and applies the log again.
+    ReplaysLogAtForm,
+    /// A lone node takes known clients for new ones while its replica is refilled.
+    ServesDuringRefill,
 }
 
 impl Mutation {
@@ -90,7 +96,7 @@ impl Mutation {
     /// left out, because it breaks no promise that the history checks; a flood test in `unanswered`
     /// detects that bug. [`Mutation::TrustsLateReplica`] is left out because random runs rarely
     /// detect it; a test in `races` does.
-    pub const IN_RANDOM_WORLDS: [Mutation; 33] = [
+    pub const IN_RANDOM_WORLDS: [Mutation; 36] = [
         Mutation::HitsWithoutLease,
         Mutation::HitsProvisional,
         Mutation::HitsWhileMoving,
@@ -124,6 +130,9 @@ impl Mutation {
         Mutation::WritesOutvotedFailures,
         Mutation::ClaimsWithoutAsking,
         Mutation::KeepsOverruledConnections,
+        Mutation::CountsSilentMembers,
+        Mutation::ReplaysLogAtForm,
+        Mutation::ServesDuringRefill,
     ];
 }
 

@@ -3,6 +3,7 @@
 use tcpffee_test_support::scaled;
 
 use super::differing_files::after_differing_files;
+use super::lacking_nodes::{after_form, after_refill};
 use super::lone_nodes::after_lone_storm;
 use super::mutation::{self, Mutation};
 use super::outages::{ALL_KINDS, after_outages, fill_disk};
@@ -44,6 +45,8 @@ fn world_for(fault: Mutation, seed: u64) -> World {
         }
         WritesOutvotedFailures | ClaimsWithoutAsking => after_rejoin(seed, Writers::Connected),
         KeepsOverruledConnections => after_rejoin(seed, Writers::Late),
+        CountsSilentMembers | ReplaysLogAtForm => after_form(seed),
+        ServesDuringRefill => after_refill(seed),
         _ => after_storm(seed, STORMY),
     }
 }
@@ -62,6 +65,17 @@ fn the_simulation_finds_every_mutation() {
         mutation::set(None);
         println!("{fault:?} is found after {tries:?} seeds");
         assert!(tries.iter().all(Option::is_some), "{fault:?}: {tries:?}");
+    }
+}
+
+#[test]
+fn the_simulation_soon_finds_the_mutations_of_a_cluster_that_lacks_a_node() {
+    use Mutation::*;
+    for fault in [CountsSilentMembers, ReplaysLogAtForm, ServesDuringRefill] {
+        mutation::set(Some(fault));
+        let is_found = (0..5).any(|seed| !world_for(fault, seed).history.violations().is_empty());
+        mutation::set(None);
+        assert!(is_found, "{fault:?}");
     }
 }
 

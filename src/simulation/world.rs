@@ -131,6 +131,7 @@ impl World {
             let machine = Machine {
                 id: NodeId(number as u64 + 1),
                 is_witness: odds.has_witness && number + 1 == nodes,
+                is_newcomer: false,
                 odds,
                 file: operator.file,
                 disk: Arc::default(),
@@ -202,6 +203,28 @@ impl World {
     pub fn change_version(&mut self, version: u16) {
         self.version = version;
         self.append(Content::Members(self.membership()));
+    }
+
+    /// Runs `cluster form` on the node `survivor`, which continues its log as the only voter. The
+    /// other nodes must be switched off for good.
+    pub fn form_cluster(&mut self, survivor: usize) {
+        self.history
+            .note(self.now, format!("node {survivor} forms a cluster"));
+        for (number, host) in self.hosts.iter_mut().enumerate() {
+            host.machine.is_newcomer = number != survivor;
+        }
+        self.committed = self.append(Content::Members(self.membership()));
+        (self.leader, self.no_leader_until) = (None, self.now + 300);
+        if mutated!(ReplaysLogAtForm) {
+            self.hosts[survivor].replace_state_machine();
+            self.hosts[survivor].slow_until = self.no_leader_until;
+        }
+    }
+
+    /// Returns whether `holds` is true for more than half of the voters.
+    pub(super) fn is_majority(&self, holds: impl Fn(usize) -> bool) -> bool {
+        let voters = (0..self.hosts.len()).filter(|&it| !self.hosts[it].machine.is_newcomer);
+        voters.clone().filter(|&it| holds(it)).count() > voters.count() / 2
     }
 
     /// Advances the simulation by one step of `STEP_MS`.
@@ -416,10 +439,9 @@ impl World {
     /// Returns whether no slow disk delays the commit of an entry that was appended at the time
     /// `at`.
     pub(super) fn is_on_enough_disks(&self, at: u64) -> bool {
-        let has_synced = |&it: &usize| self.hosts[it].machine.disk.has_synced(at, self.now);
-        let synced = (0..self.hosts.len()).filter(has_synced);
-        synced.clone().count() == self.hosts.len()
-            || synced.filter(|&it| self.is_connected(it)).count() > self.hosts.len() / 2
+        let has_synced = |it: usize| self.hosts[it].machine.disk.has_synced(at, self.now);
+        (0..self.hosts.len()).all(has_synced)
+            || self.is_majority(|it| has_synced(it) && self.is_connected(it))
     }
 
     /// Returns the last index that a node has both applied and stored. A crash loses the rest.
@@ -439,11 +461,7 @@ impl World {
             let is_late = self.leader != Some(number) && self.rng.percent(70);
             // Apply nothing while there is no majority, because no node can then learn which
             // entries are committed.
-            let is_stuck = self.leader.is_none()
-                && (0..self.hosts.len())
-                    .filter(|&it| self.is_connected(it))
-                    .count()
-                    <= self.hosts.len() / 2;
+            let is_stuck = self.leader.is_none() && !self.is_majority(|it| self.is_connected(it));
             if self.is_connected(number) && !is_slow && !is_late && !is_stuck {
                 self.apply_log(number, self.committed);
             }
@@ -501,10 +519,15 @@ impl World {
 
     pub(super) fn membership(&self) -> Membership {
         let member = |host: &Host| {
+            let is_newcomer = host.machine.is_newcomer;
             let member = Member {
-                role: Role::Voter,
+                role: if is_newcomer {
+                    Role::Learner { promote: true }
+                } else {
+                    Role::Voter
+                },
                 incarnation: None,
-                statement: Some(membership::Statement {
+                statement: (!is_newcomer).then(|| membership::Statement {
                     peers: Vec::new(),
                     version: self.version,
                 }),

@@ -5,7 +5,7 @@ use std::net::TcpListener;
 
 use tcpffee_raft::bootstrap::{FormCluster, FormRequest, FormResult};
 use tcpffee_raft::driver::{self, Conflict, NodeEvent, StartError, Trouble};
-use tcpffee_raft::ids::{ClusterId, Index, NodeId};
+use tcpffee_raft::ids::{ClusterId, Index, NodeId, Term};
 use tcpffee_raft::membership::Statement;
 use tcpffee_raft::settings::Settings;
 use tcpffee_raft::store::files::SystemFiles;
@@ -311,6 +311,28 @@ fn an_interrupted_cluster_form_is_reported_and_can_be_repeated() {
     cluster.stop(0);
     cluster.run(0);
     assert_eq!(cluster.status(0).trouble, None);
+}
+
+#[test]
+fn cluster_form_keeps_the_running_state_machine() {
+    let mut cluster = Cluster::start(2);
+    cluster.expect(0, "put a 1", "ok");
+    cluster.agree();
+    cluster.stop(1);
+    // No command has made this call, so a new state machine would lack it.
+    let mark = Some(Term(999));
+    let calls = |cluster: &Cluster| cluster.nodes[0].register.state().leader_calls.clone();
+    let register = &cluster.nodes[0].register;
+    register.state().leader_calls.insert(0, mark);
+    form_cluster(&cluster, ClusterId(88));
+    eventually("the node continues alone", || {
+        cluster.status(0).cluster == Some(ClusterId(88))
+    });
+    cluster.expect(0, "get a", "ok 1");
+    assert_eq!(calls(&cluster)[0], mark);
+    eventually("the state machine leads again", || {
+        calls(&cluster)[1..].last().is_some_and(Option::is_some)
+    });
 }
 
 /// Makes the first node continue alone as this cluster, once it has no leader.

@@ -37,6 +37,7 @@ use crate::groups::StickId;
 use crate::stick_table::listing::{Shard as _, Sharded};
 use crate::stick_table::replicated::capability::Capability;
 use crate::stick_table::replicated::entry::Entry;
+use crate::stick_table::replicated::replica::ReplicaEntry;
 use crate::stick_table::standalone::restore::RestoredEntry;
 use crate::stick_table::store::{SLOTS_PER_LOCK, StoredEntry};
 use crate::stick_table::{
@@ -526,7 +527,16 @@ impl Fallback {
     /// stick. Returns the group and eviction rank of the replica's stick, if that stick was valid
     /// until now.
     fn replace(&self, shard: &mut Shard, key: KeyRef<'_>) -> Option<(StickId, Visits)> {
-        let seen = self.cx.replica.stick(key)?;
+        self.replace_seen(shard, key, self.cx.replica.stick(key)?)
+    }
+
+    /// Works like [`Fallback::replace`], for the stick `seen` that was read from the replica.
+    fn replace_seen(
+        &self,
+        shard: &mut Shard,
+        key: KeyRef<'_>,
+        seen: ReplicaEntry,
+    ) -> Option<(StickId, Visits)> {
         if self.ended_clients()(key.ip) {
             return None;
         }
@@ -540,7 +550,9 @@ impl Fallback {
         // connection has used that stick, and its node may have chosen by hash instead.
         let is_unused = seen.made_by.is_some() && seen.version > self.state().applied;
         let is_valid = !seen.removed && !is_unused && seen.expires > self.cx.replica.time();
-        is_valid.then_some((seen.group, self.cx.replica.visits(key)?))
+        // The replica may have been emptied since `seen` was read.
+        let visits = self.cx.replica.visits(key).unwrap_or(Visits::Once);
+        is_valid.then_some((seen.group, visits))
     }
 
     /// Returns whether the replica's stick applies again, because the fallback table's stick has expired

@@ -24,18 +24,36 @@ use crate::util::locks::Lock;
 impl Fallback {
     /// Routes a new connection by the fallback table. If the replica has a valid stick for the
     /// client, copies that stick into the fallback table first.
-    pub(in super::super) fn route_alone(&self, request: &RouteRequest<'_>) -> Route {
-        let (table, key) = (&self.table, request.client.new_key());
+    ///
+    /// Returns `None` if the connection `may_wait`, and only a refill of the replica can show whether
+    /// the client is known.
+    pub(in super::super) fn route_alone(
+        &self,
+        request: &RouteRequest<'_>,
+        may_wait: bool,
+    ) -> Option<Route> {
+        let (table, replica, key) = (&self.table, &self.cx.replica, request.client.new_key());
         let (ip_hash, mut shard) = self.records.lock_shard(key);
-        let latest = match request.client {
-            Client::LatestOf(ip) if !table.has_slices(ip) => self.cx.replica.latest_stick(ip),
-            _ => None,
+        let read_replica = || {
+            let latest = match request.client {
+                Client::LatestOf(ip) if !table.has_slices(ip) => replica.latest_stick(ip),
+                _ => None,
+            };
+            (latest, replica.stick(key))
         };
-        for key in latest.iter().map(|(key, _)| key.as_ref()).chain([key]) {
+        let waits = || may_wait && table.key_of(request.client).is_none();
+        let (latest, exact) = match replica.refills.read_whole(read_replica) {
+            Some(sticks) => sticks,
+            None if waits() && !mutated!(ServesDuringRefill) => return None,
+            None => read_replica(),
+        };
+        let latest = latest.iter().map(|(key, seen)| (key.as_ref(), Some(*seen)));
+        for (key, seen) in latest.chain([(key, exact)]) {
             if let Some(slot) = shard.find(ip_hash, key) {
                 self.link(&mut shard, slot, request.now);
             }
-            if let Some((group, visits)) = self.replace(&mut shard, key) {
+            let known = seen.and_then(|seen| self.replace_seen(&mut shard, key, seen));
+            if let Some((group, visits)) = known {
                 table.add_known(key, group, visits, request.now);
             }
         }
@@ -50,7 +68,7 @@ impl Fallback {
             Route::Group(_) => count(&self.cx.counters.hits),
             Route::Refuse(_) | Route::Wait => {}
         }
-        self.record_route(&mut shard, route)
+        Some(self.record_route(&mut shard, route))
     }
 
     /// Takes a `route` from the fallback table, and counts the connection in this node's record for

@@ -185,7 +185,7 @@ impl Lookups {
         group: Option<StickId>,
         is_leaving: bool,
     ) {
-        if self.cx.phase.get().is_starting() {
+        if self.cx.phase.get().is_starting() || self.cx.uses_fallback() {
             return self.defer_lookup(&key, kind);
         }
         if let Some(unclaimed) = self.fallback.unclaimed(kind.client(&key)) {

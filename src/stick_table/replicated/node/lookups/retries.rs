@@ -2,6 +2,7 @@
 //! connections without the log.
 
 use std::sync::Mutex;
+use std::time::Duration;
 
 use super::Lookups;
 use crate::stick_table::replicated::node::records::{
@@ -10,6 +11,9 @@ use crate::stick_table::replicated::node::records::{
 use crate::stick_table::route::Route;
 use crate::stick_table::{Client, Key, Refusal, RouteRequest};
 use crate::util::locks::Lock;
+
+/// A connection stops waiting for a refill of the replica this long before it would time out.
+const SERVED_BEFORE_TIMEOUT: Duration = Duration::from_millis(300);
 
 impl Lookups {
     /// Marks a pending lookup to be sent again at a later tick, if a connection is still waiting
@@ -123,7 +127,8 @@ impl Lookups {
     }
 
     /// Routes or refuses the connections that wait for a lookup, according to `no_quorum`. The
-    /// proposal stays in flight, because its answer will show that a leader is back.
+    /// proposal stays in flight, because its answer will show that a leader is back. Connections
+    /// that need a refill of the replica continue to wait.
     fn answer_without_quorum(&self, key: &Key, kind: LookupKind) {
         let waiters = self
             .records
@@ -133,14 +138,23 @@ impl Lookups {
                 self.settle_proposed(lookup.proposed.take());
                 Some(std::mem::take(&mut lookup.waiters))
             });
+        let (mut rest, now) = (PendingLookup::default(), self.cx.runtime.running_time());
         for waiter in waiters.unwrap_or_default() {
+            let may_wait = now + SERVED_BEFORE_TIMEOUT < waiter.until;
             let route = self.route_waiter(kind.client(key), waiter, |request| {
-                self.cx
-                    .uses_fallback()
-                    .then(|| self.fallback.route_alone(request))
+                if self.cx.uses_fallback() {
+                    self.fallback.route_alone(request, may_wait)
+                } else {
+                    Some(Route::Refuse(Refusal::NoQuorum))
+                }
             });
-            let refused = Route::Refuse(Refusal::NoQuorum);
-            self.cx.complete(waiter, route.unwrap_or(refused));
+            match route {
+                Some(route) => self.cx.complete(waiter, route),
+                None => rest.waiters.push(waiter),
+            }
+        }
+        if !rest.waiters.is_empty() {
+            self.put_back(key, kind, rest);
         }
     }
 
