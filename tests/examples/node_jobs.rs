@@ -166,8 +166,6 @@ fn a_restored_node_of_a_pair_gets_the_sticks_and_orders_of_the_survivor() {
     eventually("the survivor forms a cluster", || {
         survivor.shell(&form_cluster).is_success
     });
-    // Until the new cluster has a leader, known clients can get other servers; see docs/LIMITS.md.
-    await_healthy(&survivor);
     expect_same_servers(switch, &before);
 
     let restored = new_node(switch, 1);
