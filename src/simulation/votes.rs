@@ -175,7 +175,8 @@ impl World {
     }
 
     fn elect_for_votes(&mut self, reached: &[usize]) -> Option<usize> {
-        let (group, has_majority) = (&mut self.votes, reached.len() > self.hosts.len() / 2);
+        let has_majority = self.is_majority(|it| reached.contains(&it));
+        let group = &mut self.votes;
         if let Some(lost) = group
             .leader
             .take_if(|it| !has_majority || !reached.contains(it))
