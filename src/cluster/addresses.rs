@@ -14,9 +14,7 @@ use std::time::Duration;
 
 use tcpffee_raft::ids::Index;
 
-use super::stick_ids::uses_labels;
 use crate::groups::{GroupRegistry, NameAddresses, StickId};
-use crate::stick_table::replicated::capability::Capability;
 use crate::stick_table::replicated::node::{Node, Sending};
 use crate::stick_table::replicated::ops::{GroupName, Logged, Op};
 use crate::stick_table::replicated::{LogView, MAX_NAMES};
@@ -96,7 +94,7 @@ impl AddressSync {
         is_current: bool,
         now: Millis,
     ) {
-        if !uses_labels(log) {
+        if !log.has_members() {
             return;
         }
         let roles = &log.roles;
@@ -127,9 +125,7 @@ impl AddressSync {
                 ops.extend(action.and_then(|action| action.apply(*name, &addresses)));
             }
         }
-        if Capability::Labels.is_in(log.version) {
-            self.sending.send(node, ops);
-        }
+        self.sending.send(node, ops);
     }
 }
 

@@ -17,7 +17,6 @@ use tcpffee_raft::transport::{LinkState, SideStreamHandler};
 use super::identity::node_id;
 use super::{Cluster, ClusterView, raft_group};
 use crate::config::{KeyType, PeerSettings, ProcessSettings};
-use crate::stick_table::replicated::capability::Capability;
 use crate::stick_table::replicated::node::{NodeCounts, Phase};
 use crate::util::histogram::Buckets;
 use crate::util::wait_until;
@@ -166,14 +165,9 @@ impl ClusterView {
 
     /// Returns the connected nodes that take this node's session list, each with its address for links.
     pub(crate) fn session_list_receivers(&self) -> Vec<(NodeId, SocketAddr)> {
-        let replica = self.node.replica();
-        let roles = replica.roles();
+        let roles = self.node.replica().roles();
         let mut peers = super::notes::connected(&self.stick_table.status());
-        peers.retain(|(id, _)| {
-            Capability::SessionLists.is_in(replica.version())
-                && self.notes.is_member(*id)
-                && !roles.witnesses.contains(id)
-        });
+        peers.retain(|(id, _)| self.notes.is_member(*id) && !roles.witnesses.contains(id));
         peers
     }
 

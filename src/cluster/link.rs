@@ -11,7 +11,6 @@ use super::stick_ids;
 use crate::groups::Groups;
 use crate::groups::saved_groups::KnownGroups;
 use crate::stick_table::replicated::LogView;
-use crate::stick_table::replicated::capability::Capability;
 use crate::stick_table::replicated::node::Node;
 use crate::stick_table::replicated::ops::{Discovered, Op};
 use crate::util::locks::Lock;
@@ -42,9 +41,9 @@ impl GroupLink {
     }
 
     /// Returns whether a drain, disable or enable order can be written to the Raft log now. This
-    /// node must have a lease, and every member's version must support such orders.
+    /// node must have a lease.
     pub fn can_log_orders(&self) -> bool {
-        self.node.has_lease() && Capability::Orders.is_in(self.log().version)
+        self.node.has_lease()
     }
 
     /// Locks this node's record of operators' drain, disable and enable orders. While the lock is
@@ -83,7 +82,7 @@ impl GroupLink {
     }
 
     /// Returns the groups that the Raft log has, each with the id by which sticks refer to it.
-    /// Returns `None` until every member's version supports sharing these ids.
+    /// Returns `None` until this node has read the start of that log.
     pub fn known_groups(&self) -> Option<KnownGroups> {
         stick_ids::known_groups(&self.log(), self.node.identity().node)
     }
@@ -135,7 +134,6 @@ impl GroupLink {
     pub fn unstated_discovery(&self, found: Vec<Discovered>) -> Option<Op> {
         let log = self.log();
         let logged = log.roles.discovered.get(&self.node.identity().node)?;
-        (**logged != found && Capability::Services.is_in(log.version))
-            .then_some(Op::Discovered(found))
+        (**logged != found).then_some(Op::Discovered(found))
     }
 }

@@ -76,6 +76,15 @@ impl RaftGroup {
         }
     }
 
+    /// Returns the oldest version of the Raft group's log commands that a peer must support.
+    pub fn oldest_version(self) -> u16 {
+        match self {
+            RaftGroup::StickTable => ops::OLDEST_VERSION,
+            // The votes have had only one version.
+            RaftGroup::HealthChecks => 0,
+        }
+    }
+
     /// Returns this node's two listen addresses for the Raft group: one for Raft messages, and one
     /// for proposals.
     pub fn sockets(self, config: &ProcessSettings) -> (SocketAddr, SocketAddr) {
@@ -209,6 +218,7 @@ fn settings(group: RaftGroup, config: &ProcessSettings) -> Settings {
         election_min_ms: in_ms(shortest),
         election_max_ms: in_ms(longest),
         time_entry_ms: in_ms(time_entry).max(1),
+        oldest_version: group.oldest_version(),
         ..Settings::default()
     }
 }

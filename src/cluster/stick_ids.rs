@@ -19,18 +19,11 @@ use crate::stick_table::replicated::capability::Capability;
 use crate::stick_table::replicated::ops::Op;
 use crate::stick_table::replicated::{Labels, LogView, Roles};
 
-/// Returns whether the Raft log accepts or already has group labels (a group's number, name and
-/// targets). The second test is needed because the log accepts no labels while a new member's
-/// version is unknown.
-pub(super) fn uses_labels(log: &LogView) -> bool {
-    Capability::Labels.is_in(log.version) || !log.roles.labels.is_empty()
-}
-
 /// Returns the groups in the Raft log, each with its stick id (by which sticks refer to it) and its
-/// label (number, name and targets). Returns `None` until all members support labels; until then, a
-/// group's number is its stick id.
+/// label (number, name and targets). Returns `None` until this node has read the start of the
+/// log; until then, a group's number is its stick id.
 pub(super) fn known_groups(log: &LogView, own: NodeId) -> Option<KnownGroups> {
-    if !uses_labels(log) {
+    if !log.has_members() {
         return None;
     }
     let mut labels: Vec<_> = log.roles.labels.iter().collect();
@@ -77,7 +70,7 @@ impl OwnLabels {
     }
 
     /// Returns whether this node's groups use the ids that the Raft log assigns to them. Also
-    /// returns `true` until all members support sharing these ids. `are_confirmed` means that the
+    /// returns `true` until this node has read the start of the log. `are_confirmed` means that the
     /// ids were taken from the log, and are not just the numbers in the configuration file.
     pub fn are_agreed(&mut self, log: &LogView, own: NodeId, are_confirmed: bool) -> bool {
         let logged = &log.roles.labels;

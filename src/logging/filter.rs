@@ -8,23 +8,6 @@
 use log::{LevelFilter, Metadata, Record};
 use regex_lite::Regex;
 
-/// Renamed modules, as pairs of old and current path below `tcpffee::`. Log filters that use an old
-/// path are translated, so they keep working.
-const MOVED_MODULES: [(&str, &str); 12] = [
-    ("clock", "util::clock"),
-    ("demo", "cli::demo"),
-    ("known_groups", "groups::saved_groups"),
-    ("operator", "supervisor::orders"),
-    ("own_listeners", "groups::own_listeners"),
-    ("pid_file", "control::pid_file"),
-    ("resolve", "net::resolve"),
-    ("service", "supervisor::systemd"),
-    ("signals", "supervisor::signals"),
-    ("sources", "net::bind_source"),
-    ("stick", "stick_table"),
-    ("watchdog", "supervisor::systemd::watchdog"),
-];
-
 /// An invalid `RUST_LOG`.
 #[derive(Debug, thiserror::Error)]
 #[error(
@@ -58,7 +41,7 @@ impl Filter {
             Some((levels, text)) => (levels, Some(text)),
         };
         let levels = env_filter::Builder::new()
-            .try_parse(&with_current_module_paths(levels))
+            .try_parse(levels)
             .map_err(|error| refused(error.to_string()))?
             .build();
         let text = text.map(Regex::new).transpose();
@@ -85,25 +68,6 @@ impl Filter {
         let has_text = |text: &Regex| text.is_match(&record.args().to_string());
         self.enabled(record.metadata()) && self.text.as_ref().is_none_or(has_text)
     }
-}
-
-/// Rewrites filter directives that name a module of `MOVED_MODULES`, or one of its submodules, to
-/// use the module's current path.
-fn with_current_module_paths(levels: &str) -> String {
-    let present = |directive: &str| {
-        let name = directive.trim_start().strip_prefix("tcpffee::")?;
-        let end = name.find([':', '=']).unwrap_or(name.len());
-        let (name, rest) = name.split_at(end);
-        let moved = MOVED_MODULES
-            .iter()
-            .find(|(old, _)| *old == name.trim_end())?;
-        Some(format!("tcpffee::{}{rest}", moved.1))
-    };
-    let directives = levels.split(',');
-    let present: Vec<String> = directives
-        .map(|directive| present(directive).unwrap_or_else(|| directive.to_owned()))
-        .collect();
-    present.join(",")
 }
 
 #[cfg(test)]
@@ -141,30 +105,6 @@ mod tests {
             "port=5280 end=x"
         ));
         assert!(logs("info", "tcpffee::proxy", Level::Info, "anything"));
-    }
-
-    #[test]
-    fn filters_with_the_old_names_of_modules_keep_working() {
-        let logs = |spec: &str, target: &str| logs(spec, target, Level::Debug, "text");
-        for (old, present) in MOVED_MODULES {
-            let target = format!("tcpffee::{present}");
-            let below = format!("{target}::below");
-            assert!(
-                logs(&format!("warn,tcpffee::{old}=debug"), &target),
-                "{old}"
-            );
-            assert!(
-                logs(&format!("tcpffee::{old}::below=debug"), &below),
-                "{old}"
-            );
-            assert!(
-                !logs(&format!("debug,tcpffee::{old}=off"), &target),
-                "{old}"
-            );
-            assert!(logs(&format!("warn, tcpffee::{old}"), &target), "{old}");
-        }
-        assert!(!logs("warn,tcpffee::sticky=debug", "tcpffee::stick_table"));
-        assert!(logs("tcpffee::session=debug", "tcpffee::session"));
     }
 
     #[test]

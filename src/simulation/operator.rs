@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 use super::files::{File, Server};
 use super::world::{HIT_LEASE_MS, World};
 use crate::groups::{Group, Status};
-use crate::stick_table::replicated::capability::Capability;
 use crate::stick_table::replicated::node::Phase;
 
 /// The time within which every node with a lease has applied a new entry of the Raft log.
@@ -235,11 +234,7 @@ impl World {
             .unwrap_or_default();
         let is_known = order.unsent_on.is_none() && self.now > order.logged_at + FOLLOWED_WITHIN_MS;
         let is_disabled = order.lasting == Some(Status::Disabled) && !order.has_temporary_order;
-        if is_known
-            && is_disabled
-            && Capability::AppliedOrders.is_in(self.version)
-            && self.is_current(host)
-        {
+        if is_known && is_disabled && self.is_current(host) {
             self.history.fail(
                 self.now,
                 format!("node {host} uses {server:?}, which is disabled"),

@@ -5,8 +5,6 @@ use super::odds::{CALM, Odds};
 use super::outages::{ALONE_MS, FOREVER};
 use super::world::World;
 use crate::groups::Status::{self, Disabled, Draining, Up};
-use crate::groups::StickId;
-use crate::stick_table::replicated::ops::{GroupOrder, Op};
 
 const X: Server = Server(1);
 const CLIENT: u32 = 100;
@@ -202,47 +200,6 @@ fn an_unsent_enable_outlasts_a_rename_and_a_restart() {
         let statuses = [0, 1].map(|host| status(&world, host, X));
         assert_eq!(statuses, [Some(Up); 2], "{others_tried_the_name}");
     }
-}
-
-#[test]
-fn orders_hold_when_the_last_node_of_version_3_is_upgraded() {
-    let mut world = World::new(0, 2, 0, CALM);
-    world.version = 3;
-    let mut world = started_with(world);
-    order(&mut world, 0, Server(0), Draining, false);
-    order(&mut world, 0, X, Disabled, true);
-    assert_eq!(status(&world, 1, X), Some(Disabled));
-    let client = world.open(1, CLIENT);
-    world.change_version(4);
-    for _ in 0..200 {
-        world.step();
-        let agreed = world.hosts[0].replica.load_agreed();
-        let statuses = agreed.groups.values().map(|it| it.status);
-        assert!(statuses.eq([Draining, Disabled, Up]), "{agreed:?}");
-    }
-    assert!(world.hosts[0].replica.load_agreed().ordered.len() == 2 && client == Server(2));
-}
-
-#[test]
-fn an_order_that_version_3_has_ended_with_its_group_still_waits_for_it() {
-    let mut world = World::new(0, 2, 0, CALM);
-    world.version = 3;
-    let mut world = started_with(world);
-    order(&mut world, 0, X, Disabled, true);
-    reload(&mut world, &[0, 1], without_x());
-    let logged = *world.hosts[0].replica.roles().orders.keys().next().unwrap();
-    world.hosts[0].node.submit_ops(vec![Op::Order {
-        order: GroupOrder::lasting(logged, None),
-        number: StickId(0),
-    }]);
-    world.run(500);
-    world.change_version(4);
-    world.run(1_000);
-    reload(&mut world, &[1, 0], File::default());
-    assert_eq!(
-        [0, 1].map(|host| status(&world, host, X)),
-        [Some(Disabled); 2]
-    );
 }
 
 #[test]

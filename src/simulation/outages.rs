@@ -235,7 +235,7 @@ fn no_node_waits_for_the_claims_of_one_that_is_dead_or_cannot_follow_the_log() {
         world.run(1_000);
         world.hosts[2].slow_until = u64::MAX;
         // Append a log entry, so that the slow node falls behind.
-        world.change_version(world.version);
+        world.append_membership();
         while world.hosts[0].replica.roles().claiming.is_empty() {
             assert!(world.now < 1_020_000, "it never announces claims");
             world.step();

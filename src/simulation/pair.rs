@@ -278,20 +278,6 @@ fn a_client_that_an_operator_removes_on_a_node_alone_does_not_come_back() {
 }
 
 #[test]
-fn a_log_with_members_of_version_2_takes_the_new_clients_of_an_absence() {
-    let mut world = World::new(0, 2, 1, CALM);
-    world.version = 2;
-    world.run(1_000);
-    world.cut(1, FOREVER);
-    world.run(ALONE_MS);
-    let group = visit(&mut world, 0, CLIENT);
-    world.cut(1, 0);
-    assert_joined_with(&mut world, group);
-    let entry = world.hosts[1].replica.stick(key(CLIENT));
-    assert_eq!(entry.unwrap().made_by, None);
-}
-
-#[test]
 #[ignore = "takes long"]
 fn a_datagram_that_passes_while_its_client_is_claimed_renews_the_stick() {
     let mut refused = 0;

@@ -3,7 +3,6 @@
 use super::mutation::{self, Mutation};
 use super::odds::{CALM, Odds};
 use super::world::{EXPIRATION_MS, World};
-use crate::stick_table::replicated::capability::Capability;
 use crate::stick_table::replicated::replica::ReplicaEntry;
 use crate::stick_table::tests::fixtures::key;
 
@@ -66,18 +65,6 @@ fn the_first_answer_is_reported_at_once_and_is_one_visit() {
         world.run(200);
         assert!(!is_unanswered(&world, client) && !entry(&world, client).unwrap().returned);
     }
-}
-
-#[test]
-fn while_a_member_reads_only_version_2_a_sender_s_entry_stays_provisional() {
-    let mut world = World::new(0, 3, 1, CALM);
-    world.version = Capability::IdleChecks.since();
-    world.run(1_000);
-    world.send(0, SENDER, 2 * EXPIRATION_MS, false);
-    world.run(2 * EXPIRATION_MS - 100);
-    assert!(entry(&world, SENDER).unwrap().made_by.is_some());
-    world.run(700);
-    assert_eq!(entry(&world, SENDER), None);
 }
 
 /// Returns whether the stick of a UDP client without replies survives a flood of forged addresses.

@@ -87,9 +87,6 @@ pub struct World {
     /// The probability that a node with an outdated configuration file is reloaded, in millionths
     /// per step.
     pub reload_odds: u32,
-    /// The newest log command version that all members support. After the first step, change it
-    /// only through [`World::change_version`].
-    pub version: u16,
     /// The node that gets all random clients, like the holder of a virtual IP. With `None`, they go
     /// to all nodes.
     pub traffic: Option<usize>,
@@ -169,7 +166,6 @@ impl World {
             follows_files: true,
             // In runs with edits, reload less often, so that the nodes' files differ for seconds.
             reload_odds: if odds.edit > 0 { 2_000 } else { 20_000 },
-            version: VERSION,
             traffic: None,
             keys,
             last_key: 0,
@@ -198,10 +194,8 @@ impl World {
         self.rng.below(self.hosts.len() as u64) as usize
     }
 
-    /// Sets the log command version that all members support, and appends the new membership to the
-    /// log.
-    pub fn change_version(&mut self, version: u16) {
-        self.version = version;
+    /// Appends the current membership to the log.
+    pub fn append_membership(&mut self) {
         self.append(Content::Members(self.membership()));
     }
 
@@ -328,7 +322,7 @@ impl World {
 
     fn advance_log_time(&mut self) {
         if self.log.is_empty() {
-            self.change_version(self.version);
+            self.append_membership();
         }
         let is_whole = (0..self.hosts.len()).all(|it| self.is_connected(it));
         if self.ready_leader().is_some_and(|it| {
@@ -360,8 +354,10 @@ impl World {
         for (number, host) in self.hosts.iter().enumerate() {
             let mut proposals = host.runtime.proposals.lock().unwrap();
             for (body, version, deadline, done) in proposals.drain(..) {
-                assert!(version <= self.version);
-                assert!(decoded(&body).ops.iter().all(|op| op.version() <= version));
+                if version != VERSION {
+                    let text = format!("node {number} proposes a command of version {version}");
+                    self.history.fail(self.now, text);
+                }
                 self.commands.push(Command {
                     at: self.now + self.rng.below(self.odds.delay_ms),
                     body,
@@ -529,7 +525,7 @@ impl World {
                 incarnation: None,
                 statement: (!is_newcomer).then(|| membership::Statement {
                     peers: Vec::new(),
-                    version: self.version,
+                    version: VERSION,
                 }),
             };
             (host.machine.id, member)

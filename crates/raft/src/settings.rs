@@ -56,6 +56,10 @@ pub struct Settings {
     /// The maximum number of committed entries that the core has output but the state machine has
     /// not applied yet.
     pub max_applying_entries: usize,
+    /// The oldest version of the command format that a peer must support. A node exchanges no Raft
+    /// message with an older peer. So an older version in the log does not hold commands back: that
+    /// member can only return after an upgrade.
+    pub oldest_version: u16,
 }
 
 impl Default for Settings {
@@ -77,6 +81,7 @@ impl Default for Settings {
             tail_bytes: 1024 * 1024,
             snapshot_chunk_bytes: 128 * 1024,
             max_applying_entries: 8192,
+            oldest_version: 0,
         }
     }
 }

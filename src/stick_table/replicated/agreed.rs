@@ -194,6 +194,13 @@ pub(crate) struct LogView {
     pub version: u16,
 }
 
+impl LogView {
+    /// Returns `false` while the replica is empty: the node has not read its log, or no cluster has formed.
+    pub fn has_members(&self) -> bool {
+        self.roles.members > 0
+    }
+}
+
 /// For each group, the [`Label`] that a node last wrote to the log: the group's number in that
 /// node's configuration, and hashes of the group's name and targets.
 pub(crate) type Labels = Arc<BTreeMap<StickId, Logged<Label>>>;

@@ -1,7 +1,8 @@
 //! Names what each version of the stick table's commands and snapshots has added.
 //!
-//! A cluster uses the newest version that all of its members support. Code asks whether that
-//! version has a [`Capability`], and does not compare version numbers.
+//! Nodes propose the newest version that all members support, and none before `OLDEST_VERSION`. A
+//! stored log can have older commands, and each is applied by the rules of its time. Code asks
+//! whether a version has a [`Capability`], and does not compare version numbers.
 //!
 //! # Adding a setting that the nodes agree on
 //!
@@ -19,7 +20,7 @@
 //! | Keep the field out of the released types. | `src/released/command.rs`, `src/released/replicated.rs` |
 //! | Give the field values in tests. | `exercise/generate.rs`, `codec/tests.rs`, `state/tests/agreement.rs`, `state/tests/fixtures.rs`, `state/tests/random.rs` |
 
-/// A feature of the replicated stick table that nodes of older releases do not have.
+/// A feature of the replicated stick table that older commands and snapshots do not have.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Capability {
     /// All nodes report whether a client has open connections (`Op::Returned`, `Op::Unreached`,
@@ -66,13 +67,8 @@ pub(crate) enum Capability {
     /// Sticks can be imported (`Op::Import`), and `Op::RenewUnanswered` also cancels an operator's
     /// pending move of the client.
     Imports,
-    /// A node without a leader chooses a client's group by hashing each group's stick id. Older
-    /// versions hash the group numbers from the configuration.
-    HashedStickIds,
     /// A stick is removed after a hang-up on its first connection (`Op::HungUp`).
     HangUps,
-    /// Nodes send each other their session lists, outside the log (`crate::recovery`).
-    SessionLists,
 }
 
 impl Capability {
@@ -88,13 +84,10 @@ impl Capability {
             | Self::Labels
             | Self::Services
             | Self::Questions => 3,
-            Self::Starts
-            | Self::AppliedOrders
-            | Self::Failovers
-            | Self::Shares
-            | Self::Imports
-            | Self::HashedStickIds => 4,
-            Self::HangUps | Self::SessionLists => 5,
+            Self::Starts | Self::AppliedOrders | Self::Failovers | Self::Shares | Self::Imports => {
+                4
+            }
+            Self::HangUps => 5,
         }
     }
 

@@ -63,19 +63,16 @@ pub use new::{OldProcess, TakeOverError};
 pub(super) use old::Committed;
 pub use program::{CHANNEL_VARIABLE, Program};
 
-/// The version of the upgrade messages that this build sends. The build also reads all earlier
-/// versions.
-///
-/// Since version 2, the UDP sockets that are handed over queue ICMP errors. A process that supports
-/// only version 1 would not read those errors, and they would fill the sockets' buffers.
+/// The version of the upgrade messages.
 const FORMAT: u32 = 2;
+/// The oldest release, as major and minor version, that this build takes over from or hands over to.
+const OLDEST_RELEASE: (u32, u32) = (0, 4);
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 /// The default time for which each process of an upgrade waits for the other's next message. Some
 /// steps have their own timeouts.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the old process of a cluster node waits for `Ready`. This exceeds `ANSWER_TIMEOUT`,
-/// because the new process first loads the stick table from disk. Old processes with format 1 wait
-/// only `ANSWER_TIMEOUT`.
+/// because the new process first loads the stick table from disk.
 const LOADING_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long to wait for the kernel to finish ending the other process, including closing all its
 /// sockets.
@@ -127,9 +124,9 @@ pub struct Process {
     open_descriptors: usize,
     fixed_settings: FixedSettings,
     cluster: Option<crate::cluster::Requirements>,
-    /// The host names that the old process has resolved to an address.
+    /// The keys of `addresses`. Releases up to 0.7.1 require this field.
     resolved: BTreeSet<String>,
-    /// The addresses of each resolved host name. Older versions do not send this field.
+    /// The addresses of each resolved host name. The default lets this build read, and refuse, 0.1.0.
     #[serde(default)]
     addresses: BTreeMap<String, Vec<IpAddr>>,
     pid_file: Descriptor,
@@ -177,9 +174,14 @@ pub struct Failure {
 /// have the same values.
 type FixedSettings = BTreeMap<String, String>;
 
-/// The key of `movable_addresses` in [`FixedSettings`]. The first version that supports upgrades
-/// does not send this key.
-const MOVABLE_ADDRESSES: &str = "movable_addresses";
+/// Returns whether `version`, such as `0.3.0`, is older than this major and minor version.
+fn is_before(version: &str, release: (u32, u32)) -> bool {
+    let mut numbers = version.split('.').map_while(|it| it.parse().ok());
+    numbers
+        .next()
+        .zip(numbers.next())
+        .is_some_and(|it| it < release)
+}
 
 /// Formats `addresses` in sorted order, so that equal sets give equal texts.
 fn listed(addresses: &[IpAddr]) -> String {
@@ -199,7 +201,7 @@ fn fixed_settings(
             KeyShape::of(config, environment.key_type).to_string(),
         ),
         ("stats_bind_socket", config.stats_bind_socket.to_string()),
-        (MOVABLE_ADDRESSES, listed(&config.movable_addresses)),
+        ("movable_addresses", listed(&config.movable_addresses)),
     ];
     if node.is_some() {
         // Forbid changes to Raft's sockets. The new process opens them after it has taken over,

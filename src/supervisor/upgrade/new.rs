@@ -16,7 +16,7 @@ use super::program::{CHANNEL_VARIABLE, OtherProcess};
 use super::reserve::{OomVictim, Reserve};
 use super::{
     ANSWER_TIMEOUT, EXIT_TIMEOUT, FORMAT, Failure, FromNew, FromOld, LOADING_TIMEOUT,
-    MOVABLE_ADDRESSES, Process, VERSION, fixed_settings, listed,
+    OLDEST_RELEASE, Process, VERSION, fixed_settings, is_before,
 };
 use crate::cluster;
 use crate::cluster::side_link::out_of_order;
@@ -37,13 +37,8 @@ use crate::util::threads;
 /// How long the new process waits for each message of the old process, until it has taken over the
 /// connections. The time is long because the old process may itself be waiting for its cluster.
 const PREPARE_TIMEOUT: Duration = Duration::from_secs(30);
-/// How much longer the new process waits for DNS after `FIRST_LOOKUP_TIMEOUT`, if a host name that
-/// the old process had resolved still has no address. This happens only if the old process is too
-/// old to send its addresses.
-///
-/// The wait lets the resolver try the second name server, which it does after 5 s. It cannot be
-/// much longer, because the old process times out after 10 s.
-const SLOW_LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
+/// The first release whose leader takes commands that a member before 0.4.0 could not read.
+const REJECTS_OLD_MEMBERS: (u32, u32) = (0, 8);
 /// The deadline for checking the Raft stores, measured from the first exchange with the old
 /// process. If the check is unfinished by then, the upgrade continues without it. Otherwise large
 /// stores or a slow disk could make every upgrade time out.
@@ -65,10 +60,12 @@ pub enum TakeOverError {
     /// them.
     #[error("only a restart can change {0}")]
     NeedsRestart(String),
-    /// This host name does not resolve in the new process, although the old process has an address
-    /// for it. Clients would lose that server.
-    #[error("{0} cannot be looked up now; try again when the name server answers")]
-    Unresolved(String),
+    /// The old process has this version, which is older than 0.4.0.
+    #[error(
+        "tcpffee {VERSION} cannot take over from {0}: upgrade to 0.7.1 first, or stop all nodes and \
+         start the new version"
+    )]
+    TooOld(String),
     /// The new process would be unable to rejoin the cluster, because of its configuration or its
     /// Raft stores. The string is the reason.
     #[error("{0}")]
@@ -114,7 +111,7 @@ impl OldProcess {
     /// `Clock::start`, because it aligns this process's clock with the old process's.
     ///
     /// # Errors
-    /// The old process has ended, or uses a message format that this version cannot read.
+    /// The old process has ended, is too old, or uses a message format that this version cannot read.
     pub fn greet() -> Result<OldProcess, TakeOverError> {
         let oom_victim = OomVictim::volunteer();
         let channel = Channel::from(UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?));
@@ -122,19 +119,20 @@ impl OldProcess {
         channel.send(&FromNew::Hello {
             version: VERSION.to_owned(),
             pid: std::process::id(),
-            formats: (1..=FORMAT).collect(),
+            // Offer format 1 too, so that 0.1.0 gets as far as the refusal below, which names the way out.
+            formats: vec![1, FORMAT],
         })?;
-        let (
-            FromOld::Process(
-                about @ Process {
-                    format: 1..=FORMAT, ..
-                },
-            ),
-            attached,
-        ) = channel.receive()?
-        else {
+        let (FromOld::Process(about), attached) = channel.receive()? else {
             return Err(out_of_order().into());
         };
+        if is_before(&about.version, OLDEST_RELEASE) {
+            let error = TakeOverError::TooOld(about.version);
+            channel.send(&FromNew::Failed(Failure::needs_restart(error.to_string())))?;
+            return Err(error);
+        }
+        if about.format != FORMAT {
+            return Err(out_of_order().into());
+        }
         Clock::continue_after(about.clock_left_out_ms);
         let process = OtherProcess::find(about.pid)?;
         Ok(OldProcess {
@@ -172,26 +170,18 @@ impl OldProcess {
     }
 
     /// Gives the resolver the addresses that the old process has, and looks up the remaining host
-    /// names. Fails if a name that the old process had resolved has no address.
+    /// names.
     pub(in crate::supervisor) fn look_up_names(
         &self,
         names: &Resolver,
         config: &ProcessSettings,
     ) -> Result<(), TakeOverError> {
-        let hosts = host_names(config);
-        for host in &hosts {
+        for host in &host_names(config) {
             let known = self.about.addresses.get(host);
             names.get_or_add(host, known.map_or(&[], Vec::as_slice))?;
         }
         look_up_names(names, config);
-        let missing = || {
-            let mut needed = hosts.intersection(&self.about.resolved);
-            needed.find(|host| names.addresses_of(host).is_empty())
-        };
-        if missing().is_some() {
-            names.resolve_first(SLOW_LOOKUP_TIMEOUT);
-        }
-        missing().map_or(Ok(()), |host| Err(TakeOverError::Unresolved(host.clone())))
+        Ok(())
     }
 
     /// Checks that this process can serve all clients of the old process. The settings that need a
@@ -206,9 +196,8 @@ impl OldProcess {
         let workers = config.workers.unwrap_or(self.workers());
         let own = fixed_settings(config, environment, workers, node);
         let changes = own.iter().filter_map(|(name, new)| {
-            let old = self.about.fixed_settings.get(name).cloned();
-            let old = old.or_else(|| (name == MOVABLE_ADDRESSES).then(|| listed(&[])))?;
-            (old != *new).then(|| format!("{name}: {old} → {new}"))
+            let old = self.about.fixed_settings.get(name)?;
+            (old != new).then(|| format!("{name}: {old} → {new}"))
         });
         let changes: Vec<String> = changes.collect();
         if !changes.is_empty() {
@@ -246,9 +235,18 @@ impl OldProcess {
             .recv_deadline(self.greeted + STORES_TIMEOUT)
             .unwrap_or_else(|_| {
                 log::info!("no time is left to check the whole Raft logs; the upgrade continues");
-                Ok(())
+                Ok(None)
             });
-        checked.map_err(|error| TakeOverError::Cluster(error.to_string()))
+        match checked.map_err(|error| TakeOverError::Cluster(error.to_string()))? {
+            // An earlier release as leader would refuse all commands of this process.
+            Some(member) if is_before(self.version(), REJECTS_OLD_MEMBERS) => {
+                Err(TakeOverError::Cluster(format!(
+                    "the member {member} last ran a version before 0.4.0: upgrade it to 0.7.1 first \
+                     or remove it, or stop all nodes and start the new version"
+                )))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Receives the listeners and, on a standalone node, the stick table from the old process.
@@ -278,12 +276,7 @@ impl OldProcess {
     /// Returns the deadline for loading a cluster's stick table. It leaves enough time to send
     /// `Ready` before the old process times out.
     pub(in crate::supervisor) fn deadline_for_loading(&self) -> Instant {
-        let patience = if self.about.format == 1 {
-            ANSWER_TIMEOUT
-        } else {
-            LOADING_TIMEOUT
-        };
-        self.greeted + patience - AFTER_LOADING
+        self.greeted + LOADING_TIMEOUT - AFTER_LOADING
     }
 
     /// Reserves the threads and descriptors that this process needs after it has taken over the

@@ -15,8 +15,8 @@ use super::parents::why_irreplaceable;
 use super::program::OtherProcess;
 use super::reserve::OomVictim;
 use super::{
-    ANSWER_TIMEOUT, EXIT_TIMEOUT, FORMAT, Failure, FromNew, FromOld, LOADING_TIMEOUT, Process,
-    VERSION, fixed_settings,
+    ANSWER_TIMEOUT, EXIT_TIMEOUT, FORMAT, Failure, FromNew, FromOld, LOADING_TIMEOUT,
+    OLDEST_RELEASE, Process, VERSION, fixed_settings, is_before,
 };
 use crate::cluster::side_link::out_of_order;
 use crate::control::order::{Order, PendingOrder};
@@ -72,7 +72,7 @@ impl Failure {
         }
     }
 
-    fn needs_restart(reason: impl Into<String>) -> Failure {
+    pub(super) fn needs_restart(reason: impl Into<String>) -> Failure {
         Failure {
             needs_restart: true,
             ..Failure::because(reason)
@@ -163,7 +163,7 @@ impl Supervisor {
                     "tcpffee {version} cannot read what this node has stored, and must not be started either"
                 ),
                 format!("install {VERSION} again, before a crash or a reboot starts {version}"),
-                format!("to go back: {way}; see \"Going back\" in docs/UPGRADING.md"),
+                format!("to go back: {way}; see CHANGELOG.md"),
             ],
             needs_restart: false,
         })
@@ -205,6 +205,11 @@ impl Supervisor {
             return Err(out_of_order().into());
         };
         self.check_reads_state(&version)?;
+        if is_before(&version, OLDEST_RELEASE) {
+            return Err(Failure::needs_restart(format!(
+                "tcpffee {VERSION} cannot hand over to {version}: go back to 0.7.1 first, or restart"
+            )));
+        }
         if !formats.contains(&FORMAT) {
             return Err(Failure::needs_restart(format!(
                 "tcpffee {version} cannot read the state of {VERSION}: it reads the formats \

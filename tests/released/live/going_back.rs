@@ -1,9 +1,7 @@
-//! The ways back to a release that docs/UPGRADING.md describes. `.ci/released` chooses those that apply.
+//! The way back to a release that docs/UPGRADING.md describes.
 
 use super::{GROUPS, released_program, upgrade_under_load};
-use crate::operators::expect;
-use crate::support::client;
-use crate::support::cluster::{ClusterConfig, TestCluster};
+use crate::support::cluster::ClusterConfig;
 use crate::support::proxy::binary;
 
 const PAIR: [usize; 2] = [1, 2];
@@ -23,48 +21,4 @@ fn a_standalone_node_goes_back_while_it_serves() {
 fn a_pair_goes_back_while_it_serves() {
     let config = ClusterConfig::new(&PAIR, GROUPS).set("no_quorum", "assign");
     upgrade_under_load(config, &PAIR, [binary(), &released_program()]);
-}
-
-#[test]
-#[ignore = "needs root and the released program"]
-fn a_pair_refuses_the_release_and_goes_back_by_export_and_import() {
-    let config = ClusterConfig::new(&PAIR, GROUPS).set("expiration", 600);
-    let mut cluster = TestCluster::new(2, GROUPS, config);
-    for node in PAIR {
-        cluster.node_mut(node).install(binary());
-    }
-    cluster.start(&PAIR);
-    let groups = Vec::from_iter((0..40).map(|key| (key, cluster.group_of(key, 1))));
-    let (_, open) = cluster.open(0, 1);
-    let order = ["drain", "3", "--keep"];
-    expect(&cluster.node(1).subcommand(&order), 0, &[]);
-    for node in PAIR {
-        cluster.node_mut(node).install(&released_program());
-        expect(
-            &cluster.node(node).subcommand(&["upgrade"]),
-            6,
-            &["must not be started either"],
-        );
-    }
-    client::exchange(&open, b"still here").unwrap();
-    drop(open);
-
-    let file = tempfile::NamedTempFile::new().unwrap();
-    std::fs::write(
-        &file,
-        cluster.node(1).subcommand(&["sticks", "export"]).text,
-    )
-    .unwrap();
-    for node in PAIR {
-        cluster.node_mut(node).stop();
-        std::fs::remove_dir_all(cluster.node(node).raft_path()).unwrap();
-    }
-    cluster.start(&PAIR);
-    let import = ["sticks", "import", file.path().to_str().unwrap()];
-    expect(&cluster.node(1).subcommand(&import), 0, &[" 0 skipped"]);
-    expect(&cluster.node(1).subcommand(&order), 0, &[]);
-    cluster.wait_status(&PAIR, 3, "Draining");
-    for (key, group) in groups.into_iter().rev() {
-        assert_eq!(PAIR.map(|node| cluster.group_of(key, node)), [group; 2]);
-    }
 }

@@ -4,7 +4,8 @@
 
 mod going_back; // from this version to the release
 mod newer_options; // commands of this version, sent to the release
-mod services; // for releases that have services
+mod refused; // for releases that are too old
+mod services; // upgrades with named services
 
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};

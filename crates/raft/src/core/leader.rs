@@ -129,7 +129,7 @@ impl Core {
     /// Fails without appending the command if this node is not the leader, is transferring
     /// leadership, or has reached a limit, or if a member does not support the command's version.
     pub fn propose(&mut self, command: Command) -> Result<Position, ProposeError> {
-        let supported = self.membership().version();
+        let supported = self.version();
         let log_bytes = self.log.bytes();
         let settings = self.settings;
         let RoleState::Leader(leader) = &self.state else {

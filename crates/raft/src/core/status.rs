@@ -155,9 +155,13 @@ impl Core {
         self.lease
     }
 
-    /// Returns the newest version of the command format that all members support.
+    /// Returns the newest version of the command format that all members support, but at least
+    /// [`Settings::oldest_version`]. Returns 0 if no member has reported a version.
     pub fn version(&self) -> u16 {
-        self.membership().version()
+        match self.membership().version() {
+            0 => 0,
+            stated => stated.max(self.settings.oldest_version),
+        }
     }
 
     /// Returns whether the cluster has removed this node.

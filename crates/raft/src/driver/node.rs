@@ -26,7 +26,7 @@ use super::system::{boot_time, spawn};
 use crate::bootstrap::Bootstrap;
 use crate::core::{PeerProgress, Role};
 use crate::entry::ClientId;
-use crate::ids::{ClusterId, Index, NodeId, NodeTime};
+use crate::ids::{ClusterId, Incarnation, Index, NodeId, NodeTime};
 use crate::lease::LeaseWriter;
 use crate::proposals::ProposalError;
 use crate::proposals::client::{self, Client};
@@ -100,6 +100,8 @@ pub(super) struct Node<F: Files> {
     pub(super) replies: BTreeMap<ConnectionId, Vec<ProposalReply>>,
     /// The cluster id that each connected peer has reported in its handshake.
     pub(super) peer_clusters: BTreeMap<NodeId, ClusterId>,
+    /// The newest version of commands that each peer has reported, with the reporting process run.
+    pub(super) peer_versions: BTreeMap<NodeId, (Incarnation, u16)>,
     pub(super) conflicts: Conflicts,
     pub(super) snapshots: SnapshotSchedule,
     pub(super) disk: DiskSpace,
@@ -246,6 +248,7 @@ pub fn start_preloaded<F: Files>(
         pending: PendingReplies::default(),
         replies: BTreeMap::new(),
         peer_clusters: BTreeMap::new(),
+        peer_versions: BTreeMap::new(),
         conflicts: Conflicts::default(),
         snapshots: SnapshotSchedule::default(),
         disk: DiskSpace::default(),

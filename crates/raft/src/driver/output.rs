@@ -34,7 +34,9 @@ impl<F: Files> Node<F> {
         self.counters.messages_sent += messages.len() as u64;
         self.counters.entries_applied += committed.len() as u64;
         for message in messages {
-            self.transport.send(message);
+            if self.is_new_enough(message.to) {
+                self.transport.send(message);
+            }
         }
         self.send_replies();
         self.transport.flush();

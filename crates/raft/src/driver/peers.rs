@@ -7,7 +7,8 @@ use std::path::PathBuf;
 
 use super::config::NodeEvent;
 use super::node::Node;
-use crate::ids::{ClusterId, NodeId, NodeTime};
+use crate::bootstrap;
+use crate::ids::{ClusterId, Incarnation, NodeId, NodeTime};
 use crate::message::Envelope;
 use crate::store::files::Files;
 use crate::store::identity_path;
@@ -65,6 +66,13 @@ pub enum Conflict {
         /// The newest protocol version that the peer supports.
         newest: u8,
     },
+    /// The peer supports only commands before
+    /// [`Settings::oldest_version`](crate::settings::Settings::oldest_version).
+    #[error(
+        "the peer is rejected, because it runs a version before 0.4.0: upgrade to 0.7.1 first, or \
+         stop all nodes and start the new version"
+    )]
+    TooOld,
     /// The peer's configuration does not list this node among its peers.
     #[error("this node is missing from the [[peers]] of the peer")]
     NotAPeer,
@@ -95,7 +103,7 @@ impl<F: Files> Node<F> {
                     from,
                     incarnation,
                     message,
-                } => self.bootstrap.receive(from, incarnation, message),
+                } => self.receive_bootstrap(from, incarnation, message),
                 TransportEvent::Proposals {
                     connection,
                     proposals,
@@ -117,6 +125,8 @@ impl<F: Files> Node<F> {
                     if self.conflicts.get(peer) != Some(&Conflict::DuplicatePeer) {
                         self.end_conflict(peer);
                     }
+                    self.peer_versions
+                        .retain(|id, (run, _)| *id != peer || *run == incarnation);
                     self.bootstrap.peer_up(peer, incarnation);
                     self.instance.core.reachable(peer);
                 }
@@ -150,10 +160,40 @@ impl<F: Files> Node<F> {
         }
     }
 
+    /// Notes the version that a peer reports, and passes the message on unless the peer is too old.
+    /// Every peer reports after each handshake, and repeats its report while it or this node has no
+    /// leader.
+    fn receive_bootstrap(&mut self, from: NodeId, run: Incarnation, message: bootstrap::Message) {
+        if let bootstrap::Message::NodeInfo { info, .. } = &message {
+            let version = info.statement.version;
+            self.peer_versions.insert(from, (run, version));
+            if !self.is_new_enough(from) {
+                return self.report_conflict(from, Conflict::TooOld);
+            }
+        }
+        if self.is_new_enough(from) {
+            self.bootstrap.receive(from, run, message);
+        }
+    }
+
+    /// Returns whether `peer` is known to support the oldest version of commands that this node
+    /// works with. Until the peer's process has reported, the version in the log counts.
+    pub(super) fn is_new_enough(&self, peer: NodeId) -> bool {
+        let reported = self.peer_versions.get(&peer).map(|(_, version)| *version);
+        let recorded = || {
+            let member = self.instance.core.membership().members.get(&peer)?;
+            Some(member.statement.as_ref()?.version)
+        };
+        reported.or_else(recorded).unwrap_or(0) >= self.config.settings.oldest_version
+    }
+
     /// Passes a Raft message to the core. A leader's message can make a node without a cluster join
     /// the leader's cluster. Such a node therefore drops the message unless `bootstrap` allows
     /// joining the sender's cluster.
     fn receive_message(&mut self, envelope: Envelope) {
+        if !self.is_new_enough(envelope.from) {
+            return;
+        }
         let mut cluster = None;
         if self.cluster.is_none() {
             cluster = self.peer_clusters.get(&envelope.from).copied();

@@ -345,3 +345,40 @@ fn form_cluster(cluster: &Cluster, id: ClusterId) {
         matches!(result, FormResult::Started(_))
     });
 }
+
+/// Restarts a node as a later release, which supports only the next version of commands.
+fn upgrade(cluster: &mut Cluster, number: usize) {
+    cluster.stop(number);
+    cluster.adjust = |config| {
+        config.statement.version = VERSION + 1;
+        config.settings.oldest_version = VERSION + 1;
+    };
+    cluster.run(number);
+}
+
+#[test]
+fn a_peer_that_is_too_old_is_rejected_and_holds_no_command_back() {
+    let mut cluster = Cluster::start(3);
+    cluster.expect(0, "put a 1", "ok");
+    cluster.agree();
+    upgrade(&mut cluster, 0);
+    eventually("the new node rejects both others", || {
+        [2, 3].map(|id| cluster.reports_conflict(0, NodeId(id), &Conflict::TooOld)) == [true; 2]
+    });
+    cluster.expect(1, "put a 2", "ok");
+    assert_eq!(cluster.status(0).leader, None);
+
+    upgrade(&mut cluster, 1);
+    let deadline = driver::boot_time().plus(15_000);
+    let handle = cluster.handle(0);
+    let answer = handle.propose_and_wait("put a 3".into(), VERSION + 1, deadline);
+    assert_eq!(answer, Ok("ok".into()));
+    assert_eq!(cluster.status(0).version, VERSION + 1);
+    assert!(cluster.has_conflict(0, NodeId(3), &Conflict::TooOld));
+    assert_ne!(cluster.value(2, "a").as_deref(), Some("3"));
+
+    upgrade(&mut cluster, 2);
+    eventually("the last node follows, and all conflicts end", || {
+        cluster.value(2, "a").as_deref() == Some("3") && cluster.status(0).conflicts.is_empty()
+    });
+}

@@ -14,7 +14,6 @@ use super::fallback::Fallback;
 use super::proposals::{POLL_INTERVAL, Proposer, Sending, batch_length};
 use crate::groups::StickId;
 use crate::stick_table::question::Question;
-use crate::stick_table::replicated::capability::Capability;
 use crate::stick_table::replicated::ops::{Op, Outcome};
 use crate::stick_table::replicated::questions::Due;
 use crate::stick_table::replicated::replica::HELD;
@@ -214,9 +213,6 @@ impl Operators {
             };
             return sticks.iter().map(import).collect();
         }
-        if !Capability::Imports.is_in(self.cx.replica.version()) {
-            return Err("the cluster has not formed yet, or some node runs a version before 0.3.0");
-        }
         let mut results = vec![Ok(()); sticks.len()];
         let (mut waiting, mut deadline) = (Vec::from_iter(0..sticks.len()), None);
         let mut last_index = Index::default();
@@ -266,12 +262,11 @@ impl Operators {
     /// the operations that add the sticks to the log. Those operations change no client's group.
     pub fn take_sticks(&self, sticks: Vec<ImportedStick>) -> Result<Vec<Op>, &'static str> {
         self.await_settled_phase()?;
-        let can_import = Capability::Imports.is_in(self.cx.replica.version());
         let (mut ops, is_repeated) = (Vec::new(), true);
         for stick in sticks {
             if self.cx.phase.get().is_alone() {
                 self.fallback.take_copy(&stick);
-            } else if can_import && self.fallback.extends_log(&stick) {
+            } else if self.fallback.extends_log(&stick) {
                 ops.push(Op::Import { stick, is_repeated });
             }
         }
@@ -292,9 +287,8 @@ impl Operators {
                 .fail_over_alone(key.as_ref(), (from, to), is_disabled);
             return Vec::new();
         }
-        let may_ask = self.cx.has_lease()
-            && Capability::Failovers.is_in(self.cx.replica.version())
-            && self.fallback.unclaimed(Client::Key(key.as_ref())).is_none();
+        let may_ask =
+            self.cx.has_lease() && self.fallback.unclaimed(Client::Key(key.as_ref())).is_none();
         let seen = self.cx.replica.stick(key.as_ref());
         let seen =
             seen.filter(|it| may_ask && it.group == from && (is_disabled || it.expires != HELD));
@@ -322,11 +316,6 @@ impl Operators {
         }
     }
 
-    /// Returns whether all members support `Op::Ask`.
-    pub fn can_ask(&self) -> bool {
-        Capability::Questions.is_in(self.cx.replica.version())
-    }
-
     /// Asks all nodes a question through the log, and blocks until every running node has answered
     /// or the wait times out.
     pub fn ask(&self, question: Question) -> Result<Answers, &'static str> {
@@ -340,8 +329,8 @@ impl Operators {
         op: Option<Op>,
         question: Question,
     ) -> Result<(Outcome, Answers), &'static str> {
-        if !self.can_ask() {
-            return Err("the cluster has not formed yet, or some node runs an older version");
+        if self.cx.replica.roles().members == 0 {
+            return Err("the cluster has not formed yet");
         }
         let id = self.next_question.fetch_add(1, Ordering::Relaxed);
         let outcome =

@@ -158,8 +158,7 @@ pub(super) struct Facts {
     /// agree on which groups are usable, or if a majority kept running without this node.
     pub log_agrees: bool,
     /// What the other nodes have announced in the log about serving without a leader. `None` if
-    /// this node has finished starting, has no peers, or has peers whose version is too old for
-    /// reliable announcements.
+    /// this node has finished starting, or has no peers.
     pub others: Option<Others>,
 }
 

@@ -267,11 +267,6 @@ impl Proposer {
         let version = self.cx.replica.version();
         let (mut ops, mut purposes) = (Vec::with_capacity(batch.len()), Vec::new());
         for QueuedOp { op, purpose } in batch {
-            // Downgrade or drop the operation if some member has not announced support for its
-            // version.
-            let Some(op) = op.in_version(version) else {
-                continue;
-            };
             if let Purpose::Lookup { key, kind } = &purpose
                 && node.lookups.drop_if_abandoned(key, *kind)
             {

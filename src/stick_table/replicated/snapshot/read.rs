@@ -11,7 +11,7 @@ use super::write::next_number;
 use crate::stick_table::Counts;
 use crate::stick_table::listing::{Shard as _, Sharded};
 use crate::stick_table::replicated::entry::Entry;
-use crate::stick_table::replicated::ops::VERSION;
+use crate::stick_table::replicated::ops::{OLDEST_VERSION, VERSION};
 use crate::stick_table::replicated::state::TableState;
 use crate::stick_table::replicated::state::entries::Entries;
 use crate::stick_table::store::{StoredEntry, shard_of};
@@ -90,7 +90,7 @@ impl TableState {
         self.lagging = lagging;
         self.entries.evictions_due = evictions_due;
         let replica = &self.entries.replica;
-        replica.set_version(rules);
+        replica.set_version(rules.max(OLDEST_VERSION));
         for (&node, member) in &agreement.members {
             replica.idle_checks.checked(node, member.checked);
         }

@@ -8,7 +8,6 @@
 use crate::groups::{Status, StickId};
 use crate::stick_table::Key;
 use crate::stick_table::replicated::agreed::Agreed;
-use crate::stick_table::replicated::capability::Capability;
 use crate::stick_table::replicated::node::context::Context;
 use crate::stick_table::replicated::ops::{HealthStatus, MemberConfig, Op};
 use tcpffee_raft::ids::{Index, LogTime};
@@ -48,14 +47,11 @@ impl Context {
     /// Returns whether failing health checks have taken the group out, and no file or operator has.
     /// The group's clients may then get another group.
     pub(in super::super) fn is_dead(&self, group: StickId) -> bool {
-        let is_understood = Capability::IdleChecks.is_in(self.replica.version());
-        (is_understood && self.replica.peek_agreed().is_out_by_checks(group))
-            || self.is_missing_and_dead(group)
+        self.replica.peek_agreed().is_out_by_checks(group) || self.is_missing_and_dead(group)
     }
 
     fn is_missing_and_dead(&self, group: StickId) -> bool {
-        Capability::Services.is_in(self.replica.version())
-            && self.replica.peek_agreed().is_only_missing(group)
+        self.replica.peek_agreed().is_only_missing(group)
             && self.with_groups(|it| Some(it.of_stick(group)?.state().may_be_dead))
                 == Some(Some(true))
             && !mutated!(IgnoresVotesOnMissingGroups)

@@ -16,7 +16,6 @@ use super::{Absence, Contact, Fallback, PER_TICK};
 use crate::groups::StickId;
 use crate::logging::RateLimit;
 use crate::stick_table::listing::ListedEntry;
-use crate::stick_table::replicated::capability::Capability;
 use crate::stick_table::replicated::node::context::Context;
 use crate::stick_table::replicated::node::proposals::{Proposer, Purpose, QueuedOp};
 use crate::stick_table::replicated::node::records::{LogEntry, Records, Shard};
@@ -318,10 +317,9 @@ impl Claims {
         used: &Use,
         claimed: &Use,
     ) {
-        let log_knows_claims = Capability::Claims.is_in(self.cx.replica.version());
         if given.group != used.group {
             self.note_conflict(used.key.as_ref(), used.group, Some(given.group));
-        } else if given.created && log_knows_claims {
+        } else if given.created {
             self.note_conflict(used.key.as_ref(), used.group, None);
         }
         if shard
@@ -340,11 +338,8 @@ impl Claims {
         };
         entry.may_be_unanswered = !used.visits.is_answered();
         entry.is_answered |= used.visits.is_answered();
-        let is_used_since_claim = entry.open > 0 || used.active_at > claimed.active_at;
-        // Report activity if the client was active after the `Op::Claim` was sent. Also report it
-        // in older command versions. They replace `Op::Claim` with `Op::Assign`, so the stick still
-        // looks as if no connection had been established.
-        if !log_knows_claims || is_used_since_claim {
+        // Report activity if the client was active after the `Op::Claim` was sent.
+        if entry.open > 0 || used.active_at > claimed.active_at {
             entry.note_activity(self.cx.latest_time());
             self.reports.report(shard, slot);
         }

@@ -12,7 +12,6 @@ use tcpffee_raft::ids::NodeId;
 use super::Fallback;
 use crate::stick_table::Key;
 use crate::stick_table::question::Question;
-use crate::stick_table::replicated::capability::Capability;
 use crate::stick_table::replicated::node::context::Context;
 use crate::stick_table::replicated::node::proposals::Proposer;
 use crate::stick_table::replicated::ops::Op;
@@ -56,10 +55,7 @@ impl Conflicts {
         let is_conflict = replica.stick(key).is_some_and(|it| {
             it.group != used.group && agreed.is_usable(it.group) && !cx.is_dead(it.group)
         });
-        if !is_conflict
-            || !Capability::Questions.is_in(replica.version())
-            || mutated!(ClaimsWithoutAsking)
-        {
+        if !is_conflict || mutated!(ClaimsWithoutAsking) {
             return Some(false);
         }
         let own_question = self.ask(cx, proposer, used);

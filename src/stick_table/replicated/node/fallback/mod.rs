@@ -35,7 +35,6 @@ use super::records::{Records, Shard};
 use crate::config::{Balance, ProcessSettings, StickTableFull};
 use crate::groups::StickId;
 use crate::stick_table::listing::{Shard as _, Sharded};
-use crate::stick_table::replicated::capability::Capability;
 use crate::stick_table::replicated::entry::Entry;
 use crate::stick_table::replicated::replica::ReplicaEntry;
 use crate::stick_table::standalone::restore::RestoredEntry;
@@ -346,9 +345,6 @@ impl Fallback {
         }
         let left_at = replica.peek_agreed().index;
         self.left_at.store(left_at.0, Ordering::Release);
-        let hashes_numbers =
-            !Capability::HashedStickIds.is_in(replica.version()) || mutated!(HashesNumbers);
-        self.table.hash_numbers(hashes_numbers);
         leave_log();
         self.cx.registry.clear_outdated_sticks();
         self.forget_replaced();

@@ -17,7 +17,6 @@ use crate::config::GroupId;
 use crate::groups::{Connecting, Groups, StickId};
 use crate::net::address::Port;
 use crate::stick_table::balance::Balancer;
-use crate::stick_table::replicated::capability::Capability;
 use crate::stick_table::replicated::ops::{AssignedEntry, ClientKey, Op, Outcome};
 use crate::stick_table::route::Route;
 use crate::stick_table::{Client, Key, KeyRef, Refusal, RouteRequest};
@@ -154,9 +153,7 @@ impl Lookups {
         // If some node has served without a leader and has not yet added those clients to the log,
         // choose by hash, as that node did. That node may already have served this client.
         let replica = &self.cx.replica;
-        let group = if (replica.roles.load().claiming.is_empty() && !self.cx.may_soon_be_alone())
-            || !Capability::HashedStickIds.is_in(replica.version())
-        {
+        let group = if replica.roles.load().claiming.is_empty() && !self.cx.may_soon_be_alone() {
             self.balancer.choose_with(balance, groups, at, key, now)?
         } else {
             self.balancer

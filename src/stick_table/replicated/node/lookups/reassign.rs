@@ -13,9 +13,8 @@
 use tcpffee_raft::ids::{Index, LogTime};
 
 use crate::groups::StickId;
-use crate::stick_table::replicated::capability::Capability;
 use crate::stick_table::replicated::ops::{AssignedEntry, Op};
-use crate::stick_table::replicated::replica::{HELD, ReplicaEntry};
+use crate::stick_table::replicated::replica::HELD;
 use crate::stick_table::route::{Assignment, Route};
 use crate::stick_table::{
     Client, EntryRef, Key, KeyRef, Refusal, RouteRequest, candidates_for, is_outranked,
@@ -132,12 +131,9 @@ impl Lookups {
     ) -> bool {
         let is_idle = entry.open == 0 && entry.hold == Hold::No;
         let seen = self.cx.replica.stick(key);
-        let is_settled = |seen: &ReplicaEntry| {
-            seen.made_by.is_none() || Capability::StatusHistory.is_in(self.cx.replica.version())
-        };
         is_idle
             && !self.cx.uses_fallback()
-            && seen.is_some_and(|seen| is_settled(&seen) && seen.expires != HELD)
+            && seen.is_some_and(|seen| seen.expires != HELD)
             && self.cx.is_dead(entry.group)
             && !candidates_for(ask.groups, ask.port, key, tried, ask.now).is_empty()
     }
@@ -147,7 +143,7 @@ impl Lookups {
     /// the second case, refuses the connection if no other group is available. Returns `None` if
     /// the client stays.
     pub fn leave_if_outranked(&self, ask: &RouteRequest<'_>) -> Option<Route> {
-        if !ask.groups.has_preferences() || !Capability::Services.is_in(self.cx.replica.version()) {
+        if !ask.groups.has_preferences() {
             return None;
         }
         let latest = match ask.client {
@@ -282,10 +278,7 @@ impl Lookups {
     pub fn give_up_after_hang_up(&self, stick: EntryRef) -> Option<()> {
         let mut shard = self.records.shard_of(stick)?;
         let (key, entry) = shard.referenced(stick)?;
-        // The substitute for older members, `Op::GiveUp`, would not end this node's hold.
-        let can_end_hold =
-            entry.hold == Hold::No || Capability::HangUps.is_in(self.cx.replica.version());
-        if !entry.is_unproven || !can_end_hold {
+        if !entry.is_unproven {
             return None;
         }
         let (key, is_awaited) = (key.clone(), self.has_pending_lookup(&shard, stick.slot));

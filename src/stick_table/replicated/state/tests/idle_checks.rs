@@ -229,14 +229,13 @@ fn a_client_stays_if_its_server_recovers_in_time() {
 }
 
 #[test]
-fn idle_checks_have_no_effect_until_every_member_understands_them() {
+fn idle_checks_have_no_effect_in_a_log_of_version_1() {
     let mut log = TestLog::new();
     visit(&mut log, &key(1));
     log.found(&[1], Status::Draining);
     assert_eq!(unreached(&mut log, &key(1)), Outcome::Stale);
     assert_eq!(log.checked(A), Outcome::Stale);
-    let replica = &log.state.entries.replica;
-    assert!(log.look(&key(1)).unwrap().returned && replica.version() == 1);
+    assert!(log.look(&key(1)).unwrap().returned);
     let bytes = try_read(&mut *log.state.snapshot()).unwrap();
     assert_eq!(bytes[0], 1, "every release reads it");
 }
