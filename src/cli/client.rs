@@ -86,7 +86,6 @@ impl RunningProcess {
         on_progress: &mut dyn FnMut(&Response),
     ) -> Result<Response, Failure> {
         let name = command.to_string();
-        let is_upgrade = command == Command::Order(control::order::Order::Upgrade);
         let newer_option = match &command {
             Command::Order(order) => order.newer_option(),
             _ => None,
@@ -98,19 +97,13 @@ impl RunningProcess {
         if response.kind != ResponseKind::Failed {
             return Ok(response);
         }
-        let (mut lines, mut exit) = (self.lines(&response.text, &response.lines), response.exit);
+        let (mut lines, exit) = (self.lines(&response.text, &response.lines), response.exit);
         if response.text.starts_with(UNKNOWN_COMMAND) {
             if let Some(option) = newer_option {
                 return Err(Failure::refused([format!(
                     "nothing has changed, because the running process is an older version without \
                      `{option}`; {RUN_INSTALLED}"
                 )]));
-            }
-            if is_upgrade {
-                // The running process is a version that has no `upgrade` command, so it needs a
-                // restart. Drop its "unknown command" error, which would only alarm the operator.
-                lines.clear();
-                exit = Exit::NeedsRestart as u8;
             }
             lines.push(format!(
                 "the running process may be an older version without this command; {RUN_INSTALLED}"

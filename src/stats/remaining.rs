@@ -125,10 +125,6 @@ impl Remaining {
                 "this node serves alone; if other nodes still run, their clients are not counted";
             return self.warnings.push(warning.to_owned());
         }
-        if !node.operators().can_ask() && node.replica().load_agreed().members.len() > 1 {
-            let warning = "some node runs an older version; other nodes' connections without a stick are not counted";
-            return self.warnings.push(warning.to_owned());
-        }
         let answers = match node.operators().ask(Question::InGroup(group)) {
             Ok(answers) => answers,
             Err(_) => {

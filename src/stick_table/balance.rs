@@ -33,10 +33,6 @@ pub(super) struct Balancer {
     last_time_ms: AtomicU64,
     /// Ignore each service's `balance` setting, and use the policy that the caller passes.
     pub ignores_service_balance: AtomicBool,
-    /// Whether to choose as nodes of an earlier version do, so that both versions agree. They hash
-    /// a group's configured number instead of its `StickId`, and have no special rule for
-    /// `key = "everybody"`.
-    pub hashes_numbers: AtomicBool,
 }
 
 /// The inputs for choosing a group, either for a new client or for a connection that gets no stick.
@@ -161,7 +157,7 @@ impl Balancer {
     /// candidate that comes first in the configuration file, unless the file sets
     /// `balance = "hash"`.
     fn rule_for_key(&self, policy: Balance, groups: &Groups, key: KeyRef<'_>) -> Rule {
-        let is_everybody = key.ip.is_everybody() && !self.hashes_numbers.load(Ordering::Relaxed);
+        let is_everybody = key.ip.is_everybody();
         match policy {
             _ if is_everybody && balance_in_file(groups, key) != Some(Balance::Hash) => {
                 Rule::FirstInFile
@@ -391,7 +387,7 @@ impl Balancer {
     /// Returns a function that selects which of a group's two ids is hashed. Cluster nodes hash the
     /// `StickId`, because their configuration files may give the group different `GroupId`s.
     fn hashed_id(&self, groups: &Groups) -> impl Fn(GroupId, StickId) -> GroupId {
-        let by_stick_id = groups.are_of_cluster() && !self.hashes_numbers.load(Ordering::Relaxed);
+        let by_stick_id = groups.are_of_cluster() && !mutated!(HashesNumbers);
         move |id, stick_id| {
             if by_stick_id {
                 stick_id.as_number()

@@ -3,6 +3,8 @@
 use std::net::{TcpListener, TcpStream};
 use std::path::Path;
 
+use serde_json::Value;
+
 use crate::support::proxy::{CommandOutput, binary};
 use crate::support::{Fleet, Proxy, client, eventually, http};
 use crate::upgrade::mediator::{Mediator, install_script};
@@ -133,6 +135,37 @@ fn a_version_that_cannot_read_the_state_gets_nothing() {
     mediator.hold("Hello")["Hello"]["formats"] = vec![98, 99].into();
     mediator.pass();
     serving.assert_failed(&mediator.result(), 7, "it reads the formats [98, 99]");
+}
+
+#[test]
+fn a_process_before_0_4_0_is_refused_with_the_step_and_a_later_one_is_not() {
+    let mut serving = Serving::start();
+    // The second line has the message in which 0.1.0 describes itself.
+    let sample = include_str!("../released/upgrade-1.jsonl").lines().nth(1);
+    let (mut process, _): (Value, Value) = serde_json::from_str(sample.unwrap()).unwrap();
+    for (version, format) in [("0.1.0", 1), ("0.3.0", 2)] {
+        process["Process"]["version"] = version.into();
+        process["Process"]["format"] = format.into();
+        let mut mediator = Mediator::start(&serving.proxy);
+        *mediator.hold("Process") = process.clone();
+        mediator.pass();
+        let step = "upgrade to 0.7.1 first, or stop all nodes and start the new version";
+        serving.assert_failed(&mediator.pass_refusal(), 7, step);
+    }
+    let mut mediator = Mediator::start(&serving.proxy);
+    mediator.hold("Process")["Process"]["version"] = "0.4.0".into();
+    mediator.finish();
+    serving.proxy.follow_upgrade();
+    serving.assert_undisturbed();
+}
+
+#[test]
+fn going_back_to_a_release_before_0_4_0_needs_a_restart() {
+    let serving = Serving::start();
+    let mut mediator = Mediator::start(&serving.proxy);
+    mediator.hold("Hello")["Hello"]["version"] = "0.3.0".into();
+    mediator.pass();
+    serving.assert_failed(&mediator.result(), 7, "go back to 0.7.1 first");
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! `tcpffee upgrade` with the real binary. Clusters are in `tests/cluster`, systemd in `tests/package`.
 
-mod mediator; // stands between the two processes
+pub mod mediator; // stands between the two processes
 
 mod connections; // connections in every state go on
 mod crashes; // either process is killed at each step

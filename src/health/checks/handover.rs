@@ -28,9 +28,6 @@ struct HandedCheck {
     id: u64,
     verdict: CheckState,
     votes: String,
-    /// Whether `watch` is [`Watch::Fallen`]. Version 0.3.0 sends and reads only this field.
-    #[serde(default)]
-    awaits_hold: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     watch: Option<Watch>,
     targets: BTreeMap<String, HandedTarget>,
@@ -107,7 +104,6 @@ impl Check {
             id: self.id.0,
             verdict: self.verdict,
             votes: self.votes.clone(),
-            awaits_hold: self.watch == Watch::Fallen,
             watch: self.definition.rises_manually().then_some(self.watch),
             targets: targets.collect(),
         }
@@ -119,7 +115,6 @@ impl Check {
         self.watch = match handed.watch {
             _ if !self.definition.rises_manually() || mutated!(ForgetsFallsInUpgrade) => Watch::Off,
             Some(watch) => watch,
-            None if handed.awaits_hold => Watch::Fallen,
             None if has_passed && self.verdict == CheckState::Passing => Watch::Passed,
             None => Watch::Off,
         };

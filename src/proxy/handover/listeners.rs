@@ -179,18 +179,9 @@ impl Proxy {
                 worker.add_listener(it.address, it.socket, it.options)
             });
         }
-        // Earlier versions do not name their steering, which they use only with `movable_addresses`.
-        let unnamed = self
-            .in_force()
-            .config
-            .movable_addresses
-            .first()
-            .map(|_| Steering::Plain);
         let ports = udp
             .into_iter()
-            .map(|(key, (sockets, steering))| {
-                self.udp_ports.add(key, sockets, steering.or(unnamed))
-            })
+            .map(|(key, (sockets, steering))| self.udp_ports.add(key, sockets, steering))
             .collect();
         self.set_udp_ports(ports);
     }

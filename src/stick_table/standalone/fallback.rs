@@ -63,13 +63,6 @@ impl Table {
         self
     }
 
-    /// Sets whether balancing by hash uses each group's configured number instead of its `StickId`,
-    /// as nodes of an earlier version do.
-    pub(in crate::stick_table) fn hash_numbers(&self, hashes_numbers: bool) {
-        let setting = &self.balancer.hashes_numbers;
-        setting.store(hashes_numbers, std::sync::atomic::Ordering::Relaxed);
-    }
-
     /// Rewrites the group id in every stick according to `new_ids`, which maps old ids to new ids.
     pub(in crate::stick_table) fn change_ids(&self, new_ids: &HashMap<StickId, StickId>) {
         let mut next = Some(Cursor::START);
