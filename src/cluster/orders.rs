@@ -13,7 +13,6 @@ use tcpffee_raft::ids::{Index, NodeId};
 use crate::groups::saved_groups::IdentityChanges;
 use crate::groups::{Group, Status, StickId};
 use crate::stick_table::replicated::LogView;
-use crate::stick_table::replicated::capability::Capability;
 use crate::stick_table::replicated::ops::{GroupOrder, LoggedOrder, NO_GROUP, Op};
 
 /// One group of this node, with the drain or disable order that currently applies to the group on
@@ -79,15 +78,11 @@ pub(super) struct OrderSteps {
 #[derive(Debug, Default)]
 pub(crate) struct Orders {
     unsent: BTreeMap<u64, Unsent>,
-    /// The `--keep` orders that this node has saved for groups that were renamed or added again
-    /// ([`IdentityChanges::brought_along`]). A Raft log with `Capability::AppliedOrders` carries
-    /// such orders over by itself, so [`Orders::decide`] queues them only for an older log.
-    brought_along: Vec<(u64, Option<Status>)>,
     /// The drain, disable and enable orders in the Raft log, as this node last applied them. `None`
     /// until it first applies them, which needs a lease.
     followed: Option<BTreeMap<u64, LoggedOrder>>,
     /// Whether the Raft log keeps a group's `--keep` order after the group is removed from a
-    /// configuration file. Nodes of earlier versions end such an order.
+    /// configuration file. A log of 0.2.0 does so only once it has this node's new configuration.
     log_keeps_removed: bool,
     /// The orders that other nodes have sent directly, and that this node has yet to apply.
     direct: BTreeMap<u64, GroupOrder>,
@@ -212,7 +207,6 @@ impl Orders {
         for (order, stick_id) in moved {
             self.queue_operator_order(order, stick_id);
         }
-        self.brought_along.extend(&changes.brought_along);
         if mutated!(EndsOrdersOfRemoved) {
             for &group in &changes.removed {
                 self.give_saved(group, None);
@@ -267,25 +261,6 @@ impl Orders {
         is_cold: bool,
     ) -> OrderSteps {
         let (logged, unsent_before) = (&log.roles.orders, self.unsent.len());
-        if !Capability::Orders.is_in(log.version) {
-            // Some member is too old to share drain and disable orders, so they stay local. Keep an
-            // order queued only if the log has an older order for the group, which must be replaced
-            // later.
-            self.unsent.retain(|group, _| logged.contains_key(group));
-            self.brought_along
-                .retain(|(group, _)| logged.contains_key(group));
-            return OrderSteps {
-                needs_saving: self.unsent.len() != unsent_before,
-                ..OrderSteps::default()
-            };
-        }
-        if !Capability::Failovers.is_in(log.version) {
-            // Send an order from a `rise = "manual"` health check as an ordinary `--keep` order,
-            // because older nodes cannot tell the two apart.
-            self.unsent
-                .values_mut()
-                .for_each(|it| it.order.is_hold = false);
-        }
         let member = log.agreed.members.get(&own);
         // A rename changes a group's identity. The log moves the group's order to the new identity
         // when it stores this node's new configuration. Until then, the group is `unstated`. Do not
@@ -293,7 +268,7 @@ impl Orders {
         // the moved order could overwrite.
         let (stated, unstated): (Vec<&OwnOrder>, Vec<_>) = groups.iter().partition(|group| {
             let stated = member.and_then(|it| it.config.group(group.stick_id)?.identity);
-            !Capability::AppliedOrders.is_in(log.version) || stated == Some(group.order.group)
+            stated == Some(group.order.group)
         });
         let waits = |unsent: &Unsent| {
             let mut identities = unstated.iter().map(|it| it.order.group);
@@ -306,11 +281,6 @@ impl Orders {
                 .filter(|it| it.by == own && it.order.is_plain())
             {
                 self.derive(it.order.without_plain(), logged);
-            }
-        }
-        for (group, lasting) in std::mem::take(&mut self.brought_along) {
-            if !Capability::AppliedOrders.is_in(log.version) {
-                self.derive(GroupOrder::lasting(group, lasting), logged);
             }
         }
         let changes = Vec::from_iter(stated.iter().filter_map(|it| self.follow(**it, logged)));
@@ -338,8 +308,8 @@ impl Orders {
         let identity = group.order.group;
         let Some(order) = self.latest(identity, logged) else {
             // The log has no drain or disable order for this group, so queue the local order, if
-            // any. Such an order was given while this node was standalone, or while its peers were
-            // too old to share orders.
+            // any. Such an order was given while this node was standalone, or by a release
+            // that did not share orders.
             if group.order.keeps_out() {
                 self.derive(group.order, logged);
             }

@@ -15,7 +15,6 @@ use tcpffee_raft::ids::NodeId;
 use crate::config::GroupId;
 use crate::groups::saved_groups::{KnownGroups, Label};
 use crate::groups::{Groups, StickId};
-use crate::stick_table::replicated::capability::Capability;
 use crate::stick_table::replicated::ops::Op;
 use crate::stick_table::replicated::{Labels, LogView, Roles};
 
@@ -92,13 +91,10 @@ impl OwnLabels {
     }
 
     /// Returns the operation that writes the labels (number, name and targets) of this node's
-    /// groups to the Raft log. Returns `None` if the log has already received them, or cannot
-    /// accept them yet.
-    pub fn unstated(&mut self, version: u16) -> Option<Op> {
-        let logged = self
-            .compared
-            .as_ref()
-            .filter(|_| Capability::Labels.is_in(version))?;
+    /// groups to the Raft log. Returns `None` if the log has already received them, or this node
+    /// does not use the log's ids yet.
+    pub fn unstated(&mut self) -> Option<Op> {
+        let logged = self.compared.as_ref()?;
         let is_logged = |(id, label): &(StickId, Label)| {
             let found = logged.get(id);
             found.is_some_and(|it| self.is_stated || it.value == *label)

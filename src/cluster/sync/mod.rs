@@ -30,7 +30,6 @@ use crate::health::TableFacts;
 use crate::health::votes::SharedVotes;
 use crate::proxy::generation::Generation;
 use crate::stick_table::replicated::LogView;
-use crate::stick_table::replicated::capability::Capability;
 use crate::stick_table::replicated::node::differing_files::verdicts::unstated_disables;
 use crate::stick_table::replicated::node::{Node, Sending, due_ops};
 use crate::stick_table::replicated::ops::HealthStatus;
@@ -303,18 +302,9 @@ impl Synchronizer {
                 link.wake_supervisor();
             }
         }
-        // While some member has an older version, the group statuses that this node reports include
-        // its drain and disable orders. Delay the report until those orders match the log, because
-        // one may have ended while this node was away.
-        let has_order = |group: &Group| group.status_override.get().is_some();
-        let has_current_orders = has_lease && orders.is_some();
-        if may_send
-            && (Capability::AppliedOrders.is_in(log.version)
-                || has_current_orders
-                || !generation.groups.iter().any(has_order))
-        {
+        if may_send {
             let ops = statement::config(log, own, &generation, &self.votes.state());
-            let labels = self.labels.unstated(log.version);
+            let labels = self.labels.unstated();
             self.config
                 .send(node, ops.into_iter().chain(labels).collect());
         }
@@ -445,7 +435,7 @@ pub(crate) fn is_applied(
     let mut agreed_status = statuses::agreed_status(&log, generation, key_type);
     let is_current =
         |group: &Group| group.counters.cluster_status.status() == agreed_status(group).0;
-    (is_queue_empty || !Capability::Orders.is_in(log.version))
+    is_queue_empty
         && statement::config(&log, link.node.identity(), generation, &votes.state()).is_none()
         && generation.groups.iter().all(is_current)
 }

@@ -7,7 +7,6 @@ use crate::groups::{Group, Status};
 use crate::health::votes::VoteState;
 use crate::proxy::generation::Generation;
 use crate::stick_table::replicated::LogView;
-use crate::stick_table::replicated::capability::Capability;
 use crate::stick_table::replicated::node::Identity;
 use crate::stick_table::replicated::node::differing_files::verdicts::must_state_disabled;
 use crate::stick_table::replicated::ops::{MemberConfig, MemberGroup, Op};
@@ -21,7 +20,7 @@ pub(super) fn config(
     votes: &VoteState,
 ) -> Option<Op> {
     let stated = log.agreed.members.get(&own.node).map(|it| &*it.config);
-    let wanted = member_config(generation, log.version, |group| {
+    let wanted = member_config(generation, |group| {
         group.health.status() == Status::Disabled
             && votes.fails(group.stick_id)
             && must_state_disabled(&log.agreed, stated, group.stick_id)
@@ -33,41 +32,31 @@ pub(super) fn config(
 }
 
 /// Returns the operation that marks this node in the Raft log as a witness (a voter that serves no
-/// clients). The list is empty if the log already has the mark, or if some member's version is too
-/// old for it.
+/// clients). The list is empty if the log already has the mark, or has no members yet.
 pub(super) fn witness(log: &LogView, own: Identity) -> Vec<Op> {
-    let is_due = Capability::Orders.is_in(log.version) && !log.roles.witnesses.contains(&own.node);
+    let is_due = log.has_members() && !log.roles.witnesses.contains(&own.node);
     Vec::from_iter(is_due.then_some(Op::Witness))
 }
 
 pub(super) fn service_keys(log: &LogView, own: Identity, keys: &[(ServiceId, u64)]) -> Option<Op> {
     let logged = log.roles.service_keys.get(&own.node)?;
-    (**logged != *keys && Capability::Services.is_in(log.version))
-        .then(|| Op::ServiceKeys(keys.to_vec()))
+    (**logged != *keys).then(|| Op::ServiceKeys(keys.to_vec()))
 }
 
-fn member_config(
-    generation: &Generation,
-    version: u16,
-    is_voted_out: impl Fn(&Group) -> bool,
-) -> MemberConfig {
-    let log_applies_orders = Capability::AppliedOrders.is_in(version);
+fn member_config(generation: &Generation, is_voted_out: impl Fn(&Group) -> bool) -> MemberConfig {
     let member_group = |(group, identity): (&Group, u64)| MemberGroup {
         id: group.stick_id,
-        identity: log_applies_orders.then_some(identity),
+        identity: Some(identity),
         status: if is_voted_out(group) {
             Status::Disabled
-        } else if log_applies_orders && group.status_override.get() != Some(Status::Up) {
+        } else if group.status_override.get() != Some(Status::Up) {
             group.configured()
         } else {
             group.intended_status()
         },
         weight: group.weight,
         backup: group.backup,
-        backup_rank: group
-            .settings
-            .backup
-            .with_backup(log_applies_orders && group.backup),
+        backup_rank: group.settings.backup.with_backup(group.backup),
     };
     let mut groups: Vec<MemberGroup> = generation.identified_groups().map(member_group).collect();
     groups.sort_by_key(|group| group.id);
@@ -75,11 +64,7 @@ fn member_config(
     let expirations = stated_expirations(config);
     MemberConfig {
         expiration_ms: expirations.default_ms,
-        service_expirations: if Capability::Shares.is_in(version) {
-            expirations.of_services
-        } else {
-            Default::default()
-        },
+        service_expirations: expirations.of_services,
         max_entries: config.stick_table_max_entries as u64,
         full: config.stick_table_full,
         groups,

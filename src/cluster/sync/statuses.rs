@@ -69,7 +69,7 @@ pub(super) fn agreed_status<'a>(
     let mut last_resort = LastResort::new(agreed, &generation.groups);
     let may_use_own = move |group: &Group| {
         let is_everybody = group.settings.service.client_key(key_type).is_everybody();
-        may_regroup(generation.config.no_quorum, log.version, is_everybody)
+        may_regroup(generation.config.no_quorum, is_everybody)
     };
     move |group| match agreed.groups.get(&group.stick_id) {
         Some(known) if known.takes_new => (Status::Up, ""),

@@ -10,7 +10,7 @@ use std::collections::{BTreeSet, HashMap};
 use super::matching::Matches;
 use super::{SavedGroup, groups_of};
 use crate::config::{GroupId, ProcessSettings, derived_ids};
-use crate::groups::{Status, StickId};
+use crate::groups::StickId;
 use crate::util::stable_hash;
 
 /// A group's number, together with hashes of its name and targets. Nodes use these values to
@@ -109,15 +109,11 @@ pub(crate) struct IdentityChanges {
     /// changed.
     pub renamed: Vec<(u64, u64)>,
     pub removed: BTreeSet<u64>,
-    /// The `drain --keep` and `disable --keep` orders of groups that are renamed or return to the
-    /// configuration. Each entry sets the order for one identity (hash of name or targets). An
-    /// entry with `None` ends the order under a group's old identity.
-    pub brought_along: Vec<(u64, Option<Status>)>,
 }
 
 impl IdentityChanges {
     /// Finds the groups whose identity (hash of name or targets) differs between `old` and `new`,
-    /// and the groups that are removed or return. `before` holds each new group's index in `old`.
+    /// and the groups that are removed. `before` holds each new group's index in `old`.
     pub(super) fn find(old: &[SavedGroup], new: &[SavedGroup], before: &[Option<usize>]) -> Self {
         let (mut changes, old_identities) = (IdentityChanges::default(), saved_identities(old));
         let in_force = old
@@ -136,16 +132,6 @@ impl IdentityChanges {
                 changes
                     .renamed
                     .extend((was != identity).then_some((was, identity)));
-            }
-            let was = old_identities[at].filter(|was| *was != identity);
-            if let Some(order) = old[at].order.filter(|_| old[at].is_gone || was.is_some()) {
-                // End the drain or disable order under the group's old identity (hash of name or
-                // targets). Put that entry first, because a later entry may set another group's
-                // order under the same identity.
-                changes
-                    .brought_along
-                    .splice(..0, was.map(|was| (was, None)));
-                changes.brought_along.push((identity, Some(order.status())));
             }
         }
         changes

@@ -22,9 +22,8 @@ pub struct Renumbering {
 }
 
 impl Renumbering {
-    /// Matches the `new` groups with the `old` groups. `keeps_clients` is true if a renumbered
-    /// group keeps its clients, which affects only the warnings.
-    pub(super) fn find(old: &[SavedGroup], new: &[SavedGroup], keeps_clients: bool) -> Renumbering {
+    /// Matches the `new` groups with the `old` groups.
+    pub(super) fn find(old: &[SavedGroup], new: &[SavedGroup]) -> Renumbering {
         let before = match_groups(old, new);
         let pairs = new.iter().zip(&before);
         let known = pairs.filter_map(|(new, before)| Some((&old[(*before)?], new)));
@@ -34,8 +33,7 @@ impl Renumbering {
             .iter()
             .map(|(old, new)| (GroupId(old.number), GroupId(new.number)))
             .collect();
-        let mut warnings: Vec<String> =
-            warn_renumbered(&known, keeps_clients).into_iter().collect();
+        let mut warnings: Vec<String> = warn_renumbered(&known).into_iter().collect();
         warnings.extend(warn_swapped(&known));
         Renumbering {
             before,
@@ -142,11 +140,11 @@ fn unique_names(groups: &[Label]) -> HashMap<u64, usize> {
 }
 
 /// Returns a warning that lists the groups whose numbers have changed, or `None` if there are none.
-fn warn_renumbered(known: &[(&SavedGroup, &SavedGroup)], keeps_clients: bool) -> Option<String> {
+fn warn_renumbered(known: &[(&SavedGroup, &SavedGroup)]) -> Option<String> {
     let is_numbered = |group: &SavedGroup| !GroupId(group.number).may_be_derived();
     let numbered = known
         .iter()
-        .filter(|(old, new)| !keeps_clients || (is_numbered(old) && is_numbered(new)));
+        .filter(|(old, new)| is_numbered(old) && is_numbered(new));
     let mut moved = numbered.filter(|(old, new)| old.number != new.number);
     let named: Vec<String> = moved
         .by_ref()
@@ -160,18 +158,9 @@ fn warn_renumbered(known: &[(&SavedGroup, &SavedGroup)], keeps_clients: bool) ->
         0 => String::new(),
         more => format!(", and so on for {more} more"),
     };
-    let what_follows = match keeps_clients {
-        true => {
-            "Their clients stay with them; commands, statistics and metrics go by the new numbers"
-        }
-        false => {
-            "In a cluster with nodes of an older version, clients belong to a number, so theirs are \
-             sent to other servers. To let them keep their servers, give each group the number that it \
-             had, until all nodes are upgraded"
-        }
-    };
     Some(format!(
-        "groups have other numbers than before: {}{more}. {what_follows}",
+        "groups have other numbers than before: {}{more}. Their clients stay with them; commands, \
+         statistics and metrics go by the new numbers",
         named.join(", ")
     ))
 }

@@ -187,9 +187,8 @@ impl SavedGroups {
     /// changes until the result is applied and saved.
     pub(crate) fn update_for(&self, config: &ProcessSettings) -> GroupUpdate {
         let has_cluster_ids = !config.peers.is_empty() && self.has_cluster_ids();
-        let keeps_clients = config.peers.is_empty() || has_cluster_ids;
         let mut groups = groups_of(config);
-        let renumbering = Renumbering::find(&self.groups, &groups, keeps_clients);
+        let renumbering = Renumbering::find(&self.groups, &groups);
         for (group, before) in groups.iter_mut().zip(&renumbering.before) {
             if let Some(before) = before.map(|at| &self.groups[at]) {
                 (group.order, group.is_unsent) = (before.order, before.is_unsent);

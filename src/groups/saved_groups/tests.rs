@@ -27,7 +27,7 @@ fn groups(lines: &[&str]) -> Vec<SavedGroup> {
 /// Matches the `new` groups with the `old` groups. Returns the pairs of old and new number, and the
 /// warnings.
 fn compared(old: &[&str], new: &[&str]) -> (Vec<(u32, u32)>, Vec<String>) {
-    let renumbering = Renumbering::find(&groups(old), &groups(new), false);
+    let renumbering = Renumbering::find(&groups(old), &groups(new));
     let numbers = renumbering.numbers.iter().map(|(old, new)| (old.0, new.0));
     (numbers.collect(), renumbering.warnings)
 }
@@ -58,7 +58,7 @@ fn renumbered_groups_are_recognised_by_name_and_by_targets() {
             warnings[0].contains(") was groups.1, groups.1 ("),
             "{warnings:?}"
         );
-        assert!(warnings[0].contains("give each group the number that it had"));
+        assert!(warnings[0].contains("Their clients stay with them"));
     }
 }
 

@@ -190,8 +190,6 @@ pub(crate) struct LogView {
     /// The roles of nodes, and operators' drain and disable orders. They are at least as recent as
     /// `agreed`.
     pub roles: Arc<Roles>,
-    /// The newest command version that every member supports.
-    pub version: u16,
 }
 
 impl LogView {

@@ -200,11 +200,7 @@ impl DifferingFiles {
     }
 
     fn may_regroup(&self, key: KeyRef<'_>) -> bool {
-        may_regroup(
-            self.cx.policy.load().no_quorum,
-            self.cx.replica.version(),
-            key.ip.is_everybody(),
-        )
+        may_regroup(self.cx.policy.load().no_quorum, key.ip.is_everybody())
     }
 
     /// Returns whether the table has no room for placing a UDP client. A placed stick has the highest

@@ -24,10 +24,8 @@ pub(crate) use clients::{DifferingFiles, Obstacle};
 pub(crate) use last_resort::LastResort;
 
 use crate::config::NoQuorum;
-use crate::stick_table::replicated::capability::Capability;
 
-/// Returns whether a node may give clients other groups because files differ. `version` is the
-/// cluster's command version.
-pub(crate) fn may_regroup(no_quorum: NoQuorum, version: u16, is_everybody: bool) -> bool {
-    no_quorum == NoQuorum::Assign && !is_everybody && Capability::Questions.is_in(version)
+/// Returns whether a node may give clients other groups because files differ.
+pub(crate) fn may_regroup(no_quorum: NoQuorum, is_everybody: bool) -> bool {
+    no_quorum == NoQuorum::Assign && !is_everybody
 }
