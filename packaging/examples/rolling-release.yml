@@ -1,7 +1,7 @@
 # An Ansible play that restarts the servers behind tcpffee one at a time, while the others serve all clients.
 # The play stops at a service's last working server, which stays in. If the others die while it drains, it is
-# enabled again when the wait ends. A broken release stops the play at the first server, which stays out. Mend
-# the release, and run the play again.
+# enabled again at once. A broken release stops the play at the first server, which stays out. Mend the release,
+# and run the play again.
 #
 #   ansible-playbook -i inventory rolling-release.yml -e release_unit=myapp
 #
@@ -80,12 +80,12 @@
 
     - name: Empty the server
       block:
-        # Each attempt moves the newly idle clients. The attempts end early if the server is empty, but must not be stopped.
+        # Each attempt moves the newly idle clients. Only an attempt that has merely timed out is repeated.
         - name: Move idle clients until the server is empty
           ansible.builtin.shell: "{{ rebalance }}; {{ drain }} --wait --timeout 2"
           delegate_to: "{{ proxy }}"
           register: emptied
-          until: emptied is succeeded or ('do not stop' in emptied.stderr and 'is not empty' not in emptied.stderr)
+          until: emptied is succeeded or 'do not stop' in emptied.stderr or 'is not empty' not in emptied.stderr
           retries: "{{ [release_drain_seconds | default(600) | int // 3, 1] | max }}"
           delay: 1
           changed_when: emptied.stdout is not match('0 clients moved')
@@ -100,7 +100,7 @@
         # The server runs on. Unless it is the last working one, it stays drained until you enable it.
         - name: Stop the release
           ansible.builtin.fail: { msg: "{{ emptied.stderr }}" }
-          when: "'do not stop' in emptied.stderr or not release_cut_clients | default(false) | bool"
+          when: "'do not stop' in emptied.stderr or 'is not empty' not in emptied.stderr or not release_cut_clients | default(false) | bool"
 
         - name: Give the remaining clients another server when they reconnect
           ansible.builtin.command: tcpffee disable --host {{ server_address | quote }} --keep

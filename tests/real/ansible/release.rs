@@ -25,6 +25,9 @@ const QUICK_CHECK: &str = "interval = 0.2\nfall = 1\nrise = 1";
 /// The time between two clients. Light traffic leaves the processor to Ansible.
 const CLIENT_PAUSE: Duration = Duration::from_millis(40);
 
+/// Ansible prints this before the last attempt to empty a server.
+const WAIT_IS_USED_UP: &str = "(1 retries left)";
+
 #[derive(Clone, Copy, PartialEq)]
 enum Release {
     Good,
@@ -234,6 +237,7 @@ fn release_while_the_other_server_dies(arguments: &str, does_client_leave: bool)
         play.join().unwrap()
     });
     expect(&output, 2, &["do not stop"]);
+    assert!(!output.text.contains(WAIT_IS_USED_UP));
     assert_eq!(output.text.contains("is not empty"), !does_client_leave);
     assert_eq!(farm.restarts(), []);
     assert_eq!(farm.group(0)["status"], "Up");
@@ -250,7 +254,34 @@ fn a_release_enables_an_empty_server_and_stops_if_the_other_has_died() {
 #[test]
 #[ignore = "needs ansible-core"]
 fn a_release_cuts_no_client_of_the_last_working_server() {
-    release_while_the_other_server_dies("release_cut_clients=true release_drain_seconds=6", false);
+    release_while_the_other_server_dies("release_cut_clients=true release_drain_seconds=90", false);
+}
+
+/// An attempt to empty the server fails, because a reload has removed its group.
+#[test]
+#[ignore = "needs ansible-core"]
+fn a_release_cuts_clients_only_after_a_timeout() {
+    let mut farm = Farm::start(&[SLOW_CHECK; 2], Release::Good);
+    let (_, stream) = client::greet(farm.block.client(0), farm.block.listener(PORT))
+        .expect("the client is served");
+    let statistics = farm.proxy.statistics();
+    let other_server = Settings::new(&farm.block)
+        .ports(&[PORT])
+        .group(1, farm.block.backend(1));
+    let output = std::thread::scope(|scope| {
+        let arguments = ["-e", "release_cut_clients=true release_drain_seconds=90"];
+        let ansible = &farm.ansible;
+        let play = scope.spawn(move || ansible.play("rolling-release.yml", &arguments));
+        let is_drained = || group(statistics, 0)["status"] != "Up";
+        while !play.is_finished() && !holds_within(PATIENCE, is_drained) {}
+        farm.proxy.reload_ok(&other_server);
+        play.join().unwrap()
+    });
+    expect(&output, 2, &["Stop the release"]);
+    assert!(!output.text.contains(WAIT_IS_USED_UP));
+    assert!(!output.text.contains("Give the remaining clients"));
+    assert_eq!(farm.restarts(), []);
+    client::exchange(&stream, b"hello").expect("the client is still connected");
 }
 
 #[test]
