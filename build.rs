@@ -1,9 +1,19 @@
-//! Finds the commit that `tcpffee --version` names. Where git is missing, `SOURCE_COMMIT` can give it.
+//! Compiles the project's one C file, and finds the commit that `tcpffee --version` names.
 
 use std::path::Path;
 use std::process::Command;
 
+const RESOLVER_CALL: &str = "src/net/resolve/name_server.c";
+
 fn main() {
+    println!("cargo::rerun-if-changed={RESOLVER_CALL}");
+    cc::Build::new().file(RESOLVER_CALL).compile("name_server");
+    println!("cargo::rustc-link-lib=resolv");
+    find_commit();
+}
+
+/// Passes the commit to the compiler. If git is missing, `SOURCE_COMMIT` can give it.
+fn find_commit() {
     println!("cargo::rerun-if-env-changed=SOURCE_COMMIT");
     // Without a `.git` here, git would find a repository around these sources.
     if std::env::var_os("SOURCE_COMMIT").is_some() || !Path::new(".git").exists() {

@@ -265,6 +265,33 @@ fn answers_that_fail_or_are_not_whole_remove_nobody() {
     });
 }
 
+/// `getaddrinfo` reports "no such name" for both names, because neither exists without the search
+/// domain.
+#[test]
+#[ignore = "takes long, needs root"]
+fn an_outage_behind_a_search_domain_is_told_from_an_empty_name() {
+    on_a_host(|_| {
+        let names = NameServer::with_search_domain("test");
+        let (labels, server) = (["failing", "empty"], [Ipv4Addr::new(127, 0, 0, 2)]);
+        let mut file = "expiration = 60\n".to_owned();
+        for (port, label) in (5280..).zip(labels) {
+            names.set(label, &server, Manner::Whole);
+            file +=
+                &format!("services.{label} = {{ ports = {port}, discover = '{label}.prod' }}\n");
+        }
+        let scene = Scene::start(&file);
+        eventually("both are found", || count(&scene, "Up") == 2);
+        names.set("failing", &server, Manner::Failing);
+        names.set("empty", &server[..0], Manner::Whole);
+        // The server does not run. An address that has left DNS stays out once a probe has failed.
+        eventually("one group is out", || count(&scene, "Up") < 2);
+        names.wait_until_looked_up(&labels);
+        let groups = scene.list("groups");
+        let up = groups.iter().filter(|it| it["status"] == "Up");
+        assert_eq!(Vec::from_iter(up.map(|it| &it["service"])), ["failing"]);
+    });
+}
+
 #[test]
 #[ignore = "takes long, needs root"]
 fn many_servers_on_a_wide_range_cost_little() {

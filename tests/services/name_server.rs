@@ -1,4 +1,5 @@
-//! The name server of the calling thread's host. It does not answer for names that it does not know.
+//! The name server of the calling thread's host. It has the zone `test`, and does not answer for
+//! unknown names in that zone. No name exists outside the zone.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, UdpSocket};
@@ -11,6 +12,8 @@ use crate::support::rng::Rng;
 
 const HEADER: usize = 12;
 const TYPE_A: u8 = 1;
+/// The flags of an answer with the code NXDOMAIN.
+const NO_SUCH_NAME: [u8; 2] = [0x85, 0x83];
 
 /// How a name is answered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,10 +41,14 @@ pub struct NameServer {
 
 impl NameServer {
     pub fn start() -> NameServer {
+        NameServer::with_search_domain(".")
+    }
+
+    pub fn with_search_domain(domain: &str) -> NameServer {
         let settings = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(
             &settings,
-            "nameserver 127.0.0.53\nsearch .\noptions timeout:2 attempts:1\n",
+            format!("nameserver 127.0.0.53\nsearch {domain}\noptions timeout:2 attempts:1\n"),
         )
         .unwrap();
         let mount = Command::new("mount")
@@ -108,6 +115,9 @@ impl NameServer {
 }
 
 fn answer(query: &[u8], names: &mut HashMap<String, Name>, rng: &mut Rng) -> Option<Vec<u8>> {
+    if !query[..query.len() - 4].ends_with(b"\x04test\0") {
+        return Some([&query[..2], &NO_SUCH_NAME, &query[4..]].concat());
+    }
     let label = &query[HEADER + 1..][..query[HEADER].into()];
     let name = names.get_mut(str::from_utf8(label).ok()?)?;
     let kind = query[query.len() - 3];

@@ -43,7 +43,7 @@ impl Shared {
 
     fn work(self: &Arc<Self>) {
         while let Some(mut job) = self.next_due() {
-            let ask = |before: &[IpAddr]| (self.lookup)(&job.name.host, before);
+            let ask = |before: &[IpAddr]| (self.lookup)(&job.name, before);
             let found = match job.used {
                 Use::Target(_) => ask(&job.name.addresses()),
                 Use::Changing => job.pool.refresh(ask),

@@ -8,6 +8,7 @@
 //! names of `discover` and of peers never wait for another name's look-up.
 
 mod lookups; // the threads that look names up and store the results
+mod name_server; // tells a DNS outage from a name without addresses
 mod pool; // collects all addresses of a name whose DNS answers list only some
 mod system; // calls getaddrinfo
 
@@ -29,7 +30,7 @@ use crate::util::locks::{Lock, ignore_poison};
 pub type Lookup = dyn Fn(&str) -> io::Result<Vec<IpAddr>> + Send + Sync;
 
 /// A function that resolves a host name, given the addresses that the name had so far.
-type LookupAgain = dyn Fn(&str, &[IpAddr]) -> io::Result<Vec<IpAddr>> + Send + Sync;
+type LookupAgain = dyn Fn(&ResolvedName, &[IpAddr]) -> io::Result<Vec<IpAddr>> + Send + Sync;
 
 /// A callback that runs when the addresses of a host name have changed. The new addresses are
 /// already visible in the [`ResolvedName`].
@@ -109,6 +110,8 @@ pub struct ResolvedName {
     /// The addresses from the last successful look-up; never an empty list. `None` until the name
     /// is resolved.
     pub found: ArcSwapOption<Vec<IpAddr>>,
+    /// The name under which the host was last found, with its search domain.
+    full_name: ArcSwapOption<String>,
 }
 
 impl ResolvedName {
@@ -117,6 +120,7 @@ impl ResolvedName {
         ResolvedName {
             host,
             found: ArcSwapOption::empty(),
+            full_name: ArcSwapOption::empty(),
         }
     }
 
@@ -157,7 +161,7 @@ impl Resolver {
     ) -> Resolver {
         Resolver::build(
             settings,
-            Box::new(move |host, _| system::not_empty(lookup(host)?)),
+            Box::new(move |name, _| system::not_empty(lookup(&name.host)?)),
             on_change,
         )
     }

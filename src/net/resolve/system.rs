@@ -2,32 +2,46 @@
 
 use std::io::{self, ErrorKind};
 use std::net::IpAddr;
+use std::sync::Arc;
 
-use dns_lookup::{AddrInfoHints, LookupErrorKind, getaddrinfo};
+use dns_lookup::{AddrInfo, AddrInfoHints, LookupErrorKind, getaddrinfo};
+
+use super::{ResolvedName, name_server};
 
 /// Returns the addresses of a host name, in the system's order of preference. Fails with
 /// [`ErrorKind::NotFound`] if the name has no address.
 ///
-/// `getaddrinfo` reports no error if only one of its A and AAAA queries was answered. So if an IP
-/// family that occurs in `before` is missing from the result, that family is queried separately. If
-/// that query fails, the family's addresses from `before` are kept.
-pub(super) fn look_up(host: &str, before: &[IpAddr]) -> io::Result<Vec<IpAddr>> {
-    look_up_with(|family| ask(host, family), before)
+/// `getaddrinfo` hides some failures, as when only one of its A and AAAA queries was answered. So
+/// if an IP family that occurs in `before` is missing from the result, DNS itself is asked for that
+/// family. If that query fails, the family's addresses from `before` are kept.
+pub(super) fn look_up(name: &ResolvedName, before: &[IpAddr]) -> io::Result<Vec<IpAddr>> {
+    let addresses = || {
+        let found = ask_system(&name.host)?;
+        if let Some(full_name) = found.iter().find_map(|it| it.canonname.clone()) {
+            name.full_name.store(Some(Arc::new(full_name)));
+        }
+        Ok(found.iter().map(|it| it.sockaddr.ip()).collect())
+    };
+    let dns_has = |family| {
+        let full_name = name.full_name.load_full();
+        name_server::has_address(full_name.as_deref().unwrap_or(&name.host), family)
+    };
+    look_up_with(addresses, dns_has, before)
 }
 
 fn look_up_with(
-    mut ask: impl FnMut(i32) -> io::Result<Vec<IpAddr>>,
+    mut addresses: impl FnMut() -> io::Result<Vec<IpAddr>>,
+    dns_has: impl Fn(i32) -> io::Result<bool>,
     before: &[IpAddr],
 ) -> io::Result<Vec<IpAddr>> {
-    let mut found = ask(libc::AF_UNSPEC)?;
+    let mut found = addresses()?;
     for (family, is_ipv4) in [(libc::AF_INET, true), (libc::AF_INET6, false)] {
         let has_family = |ip: &IpAddr| ip.is_ipv4() == is_ipv4;
         if before.iter().any(has_family) && !found.iter().any(has_family) {
-            match ask(family) {
-                Ok(addresses) if addresses.is_empty() => {}
-                // These addresses may be another host's: asked for one family, glibc goes on to the
-                // next source or search domain. Or the first answer was incomplete, so ask again.
-                Ok(_) => found.extend(ask(libc::AF_UNSPEC)?.into_iter().filter(has_family)),
+            match dns_has(family) {
+                Ok(false) => {}
+                // Either `/etc/hosts` overrides DNS, or the first answer was incomplete, so ask again.
+                Ok(true) => found.extend(addresses()?.into_iter().filter(has_family)),
                 Err(error) if found.is_empty() => return Err(error),
                 Err(_) => found.extend(before.iter().copied().filter(has_family)),
             }
@@ -46,14 +60,14 @@ pub(super) fn not_empty(found: Vec<IpAddr>) -> io::Result<Vec<IpAddr>> {
     Ok(found)
 }
 
-fn ask(host: &str, family: i32) -> io::Result<Vec<IpAddr>> {
+fn ask_system(host: &str) -> io::Result<Vec<AddrInfo>> {
     let hints = AddrInfoHints {
-        address: family,
+        flags: libc::AI_CANONNAME,
         socktype: libc::SOCK_STREAM,
         ..AddrInfoHints::default()
     };
     match getaddrinfo(Some(host), None, Some(hints)) {
-        Ok(found) => Ok(found.flatten().map(|it| it.sockaddr.ip()).collect()),
+        Ok(found) => Ok(found.flatten().collect()),
         Err(error)
             if matches!(
                 error.kind(),
@@ -78,19 +92,16 @@ mod tests {
                 .collect()
         };
         let (new, both) = ("10.0.0.2", "10.0.0.2 fd00::1");
-        for (case, ipv6_alone, second_answer, expected) in [
-            ("record removed", Some(""), new, new),
-            ("pinned in /etc/hosts", Some("fd00::1"), new, new),
-            ("later search domain", Some("fd00::2"), new, new),
-            ("one answer lost", Some("fd00::1"), both, both),
+        for (case, dns_has_ipv6, second_answer, expected) in [
+            ("record removed", Some(false), new, new),
+            ("pinned in /etc/hosts", Some(true), new, new),
+            ("one answer lost", Some(true), both, both),
             ("AAAA queries fail", None, new, both),
         ] {
             let mut answers = [new, second_answer].into_iter();
-            let ask = |family| match family {
-                libc::AF_UNSPEC => Ok(ips(answers.next().unwrap())),
-                _ => ipv6_alone.map(ips).ok_or(ErrorKind::TimedOut.into()),
-            };
-            let found = look_up_with(ask, &ips("10.0.0.1 fd00::1"));
+            let addresses = || Ok(ips(answers.next().unwrap()));
+            let dns_has = |_| dns_has_ipv6.ok_or(ErrorKind::TimedOut.into());
+            let found = look_up_with(addresses, dns_has, &ips("10.0.0.1 fd00::1"));
             assert_eq!(found.unwrap(), ips(expected), "{case}");
         }
     }
