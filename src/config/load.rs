@@ -14,7 +14,7 @@ use super::settings::ProcessSettings;
 use super::sockets::OutgoingPorts;
 use super::table::Table;
 use super::unknown_names::report_unknown_keys;
-use super::{services, slips, text};
+use super::{parser_memory, services, slips, text};
 use crate::util::read_at_most;
 
 /// The maximum size of a configuration file. It has room for the longest `allow` and `deny`
@@ -134,6 +134,10 @@ pub(super) fn load_with(
     }
     if text.trim_start_matches('\u{feff}').trim().is_empty() {
         let sentence = "is empty; at least ports, expiration and servers (or groups) are needed";
+        return Err(Problem::of_file(file, sentence).into());
+    }
+    if parser_memory::is_exceeded_by(text) {
+        let sentence = "has too many values, keys, tables or lines, expected a smaller file";
         return Err(Problem::of_file(file, sentence).into());
     }
     let mut report = Report::new(file, text);
