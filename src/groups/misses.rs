@@ -102,6 +102,11 @@ impl Series {
 }
 
 impl Misses {
+    /// Returns whether the target has missed a client since it last served one.
+    pub fn has_any(&self) -> bool {
+        self.has_any.load(Ordering::Relaxed)
+    }
+
     /// Records a UDP session without an answer. Returns whether the misses count against the target.
     pub(super) fn add_silence(&self, miss: Miss) -> bool {
         let (place, fingerprint) = self.fingerprint(miss.client);

@@ -1,4 +1,5 @@
 //! New clients while servers fail. Each situation is tried with a standalone node and with a cluster.
 
+mod closing;
 mod evidence;
 mod no_choice;

@@ -3,6 +3,8 @@
 //!
 //! A server that closes its sending side at once and only receives looks the same until it has acknowledged
 //! later data, so a client with one short message may lose its stick.
+//!
+//! Some servers confirm a message by closing. Their clients keep their sticks once all servers have done so.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -15,8 +17,8 @@ use crate::logging::RateLimit;
 use crate::proxy::End;
 use crate::proxy::session::{Session, Side, State};
 use crate::proxy::worker::Context;
-use crate::stick_table::EntryRef;
 use crate::stick_table::route::StickTable;
+use crate::stick_table::{EntryRef, first_choice};
 
 /// The age of a connection until which a close by the server can be a hang-up. The connection's timer
 /// fires at this age anyway.
@@ -126,11 +128,26 @@ impl Session<Tcp> {
         targets.any(|it| it.state.misses.has_answered.load(Ordering::Relaxed))
     }
 
+    /// Returns whether the servers of this port seem to confirm by closing: none has ever answered, and
+    /// every other first choice for this client has hung up since it last served. A service's only
+    /// server proves nothing.
+    fn do_servers_confirm_by_closing(&self) -> bool {
+        if self.does_any_server_answer() {
+            return false;
+        }
+        let (port, own) = (self.listened(), self.assignment.map(|it| it.group));
+        let mut others = first_choice(&self.view.groups, port, self.key());
+        others.retain(|it| Some(it.stick_id) != own);
+        let mut targets = others.iter().map(|it| it.targets.used(port));
+        !others.is_empty() && targets.all(|it| it.is_some_and(|it| it.state.misses.has_any()))
+    }
+
     /// Removes a new stick that has had nothing but hang-ups, so that the client's next connection can
     /// get another group. The stick of `key = "everybody"` stays: only checks may move all clients.
     fn release_new_stick(&mut self, cx: &Context) {
         if !self.key().ip.is_everybody()
             && !self.is_silent()
+            && !self.do_servers_confirm_by_closing()
             && let Some(assignment) = self.assignment.as_mut()
             && cx.shared.sticks.hung_up(assignment.stick, cx.now)
         {
