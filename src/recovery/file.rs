@@ -83,7 +83,7 @@ impl Saver<'_> {
             let _ = [self.path, &new_path(self.path)].map(fs::remove_file);
             if !self.has_failed {
                 log::warn!(
-                    "cannot write {}: {error}; after a power loss, this node could not reset its lost connections",
+                    "cannot write {}: {error}; the next start could neither reset lost connections nor continue UDP sessions",
                     self.path.display()
                 );
             }

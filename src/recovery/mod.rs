@@ -1,4 +1,5 @@
 //! Ends the TCP connections and continues the UDP sessions that a crash or a power loss has left behind.
+//! The UDP sessions that a stop has ended continue in the same way.
 //!
 //! ```text
 //!  workers ─▶ session list ─┬─▶ file ──── next start ───┐            ┌─▶ TCP: resets at both ends
@@ -45,8 +46,10 @@ pub(crate) const THREADS: usize = 2;
 /// The pause between two steps while lost sessions are handled, and otherwise.
 const BUSY_POLL: Duration = Duration::from_millis(5);
 const IDLE_POLL: Duration = Duration::from_millis(500);
-/// How long a process that ends waits for the session file's thread.
-const STOP_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long the old process of an upgrade waits for the session file's thread.
+const HAND_OVER_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long a process that stops waits for the session file's thread.
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Keeps this node's session list safe, and acts on the lists of processes that have lost their sessions.
 pub(crate) struct Recovery {
@@ -82,7 +85,7 @@ impl Recovery {
         })
     }
 
-    /// Acts on the list of a previous process that has crashed. Call this before the workers receive
+    /// Acts on the list that the previous process has left. Call this before the workers receive
     /// datagrams, and never in an upgrade.
     pub fn restore(&self) {
         self.read_saved(&self.paths[0], Owner::PreviousProcess);
@@ -146,20 +149,25 @@ impl Recovery {
 
     /// Stops saving and sending the list, because the new process of an upgrade has the sessions.
     pub fn hand_over(&self) {
+        self.end_threads(HAND_OVER_TIMEOUT);
+    }
+
+    fn end_threads(&self, timeout: Duration) {
         self.is_stopped.store(true, Ordering::SeqCst);
         if let Some(saver) = self.saver.get() {
             saver.thread().unpark();
-            wait_until(STOP_TIMEOUT, || saver.is_finished());
+            wait_until(timeout, || saver.is_finished());
         }
     }
 
-    /// Removes the saved lists, because all sessions have ended. A dead peer's list stays for the next start,
-    /// because its resets may still be due.
+    /// Saves the UDP sessions that the stop has ended, or removes the file if there are none. A dead
+    /// peer's list stays for the next start, because its resets may still be due.
     pub fn stop(&self) {
-        self.hand_over();
-        // Ignore the results: resets for connections that have ended do no harm.
-        let _ = std::fs::remove_file(&self.paths[0]);
+        self.end_threads(STOP_TIMEOUT);
+        self.proxy.lasting().keep_only_stopped();
+        file::Saver::new(&self.paths[0], true).save(self.proxy.lasting());
         if !self.lists.locked().has_dead_peer(self.clock.now()) {
+            // Ignore the result: resets for connections that have ended do no harm.
             let _ = std::fs::remove_file(&self.paths[1]);
         }
     }
@@ -189,6 +197,7 @@ impl Recovery {
             if !self.runs() {
                 return;
             }
+            self.proxy.lasting().publish_stopped();
             own.save(self.proxy.lasting());
             let pages = self.lists.locked().pages_of_peers(self.clock.now());
             copy.replace_all(pages);

@@ -57,9 +57,8 @@ fn nothing_is_sent_while_the_peer_has_the_address_too_or_with_ecmp() {
     expect_untouched(&scene, &sessions);
 }
 
-#[test]
-#[ignore = "takes long, needs root"]
-fn evacuated_sessions_are_not_lost_until_their_new_node_loses_power() {
+/// Starts a pair, and evacuates some sessions from node 1 to node 2.
+fn evacuate() -> (Scene, Sessions) {
     let mut scene = Scene::new(&[PAIR, MOVABLE]);
     scene.boot_pair();
     let sessions = scene.open(4, VIRTUAL);
@@ -73,6 +72,22 @@ fn evacuated_sessions_are_not_lost_until_their_new_node_loses_power() {
         scene.give_virtual_ips(2);
         assert_eq!(command.join().unwrap().code, 0);
     });
+    (scene, sessions)
+}
+
+#[test]
+#[ignore = "takes long, needs root"]
+fn a_stop_saves_no_evacuated_session() {
+    let (mut scene, sessions) = evacuate();
+    scene.proxy(1).stop();
+    assert!(!scene.list_path().exists());
+    scene.expect_continued(&sessions);
+}
+
+#[test]
+#[ignore = "takes long, needs root"]
+fn evacuated_sessions_are_not_lost_until_their_new_node_loses_power() {
+    let (mut scene, sessions) = evacuate();
     expect_untouched(&scene, &sessions);
     scene.cut_power(2);
     scene.give_virtual_ips(1);

@@ -36,8 +36,6 @@ fn a_single_node_mends_both_sides_after_its_boot_behind_firewalls() {
     ] {
         scene.proxy(1).log.wait(part, |it| it.contains(part));
     }
-    scene.proxy(1).stop();
-    assert!(!scene.list_path().exists());
 }
 
 #[test]

@@ -3,17 +3,21 @@
 //!
 //! The list is divided into *pages*, each for a few neighbouring slots of one worker's arena. Readers ask
 //! for the pages that have changed since their last call, so a slow reader needs no queue.
+//!
+//! The UDP sessions that a stop ends stay listed, in pages of their own. Their servers still know
+//! their source ports, so the next start must not give those ports to other clients.
 
 mod page; // the format of a page
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Mutex;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use super::View;
+use super::session::AnySession;
 use super::worker::arena::SessionId;
 use super::worker::{Context, Sessions};
+use super::{End, View};
 use crate::util::clock::Millis;
 use crate::util::locks::Lock;
 
@@ -26,6 +30,8 @@ const BATCH_TIME: Duration = Duration::from_millis(400);
 const PAGE_SLOTS: u32 = u32::BITS;
 /// The maximum number of pages that a worker updates in one turn of its event loop.
 const PAGES_PER_TURN: usize = 4;
+/// The number of the first page with sessions that the stop has ended. Workers use lower numbers.
+const FIRST_STOPPED_PAGE: u64 = 1 << 63;
 
 /// Pages by their number. In a set of changes, an empty page replaces one whose sessions have all ended.
 pub(crate) type Pages = BTreeMap<u64, Page>;
@@ -34,6 +40,8 @@ pub(crate) type Pages = BTreeMap<u64, Page>;
 #[derive(Debug, Default)]
 pub(crate) struct SessionList {
     published: Mutex<Published>,
+    /// The UDP sessions that the stop has ended, and that are not published yet.
+    stopped: Mutex<Vec<Record>>,
     pub recovered: Recovered,
 }
 
@@ -90,6 +98,32 @@ impl SessionList {
         }
     }
 
+    /// Publishes the UDP sessions that the stop has ended since the last call.
+    pub fn publish_stopped(&self) {
+        let records = std::mem::take(&mut *self.stopped.locked());
+        let last = self
+            .published
+            .locked()
+            .pages
+            .last_key_value()
+            .map(|it| *it.0);
+        let first = last.map_or(0, |it| it + 1).max(FIRST_STOPPED_PAGE);
+        for (number, records) in (first..).zip(records.chunks(PAGE_SLOTS as usize)) {
+            let slots = Vec::from_iter((0..).zip(records.iter().cloned()));
+            self.publish(number, Page::of(&slots));
+        }
+    }
+
+    /// Leaves only the UDP sessions that the stop has ended in the list. Call this after the workers
+    /// have quit.
+    pub fn keep_only_stopped(&self) {
+        let live = Vec::from_iter(self.changes(&mut 0).into_keys());
+        for number in live.into_iter().filter(|&it| it < FIRST_STOPPED_PAGE) {
+            self.publish(number, Page::of(&[]));
+        }
+        self.publish_stopped();
+    }
+
     pub fn publish(&self, number: u64, page: Page) {
         let all = &mut *self.published.locked();
         all.version += 1;
@@ -140,6 +174,19 @@ impl Lister {
 
     pub fn next_deadline(&self) -> Option<Millis> {
         Some(self.queue.front()?.1)
+    }
+}
+
+/// Keeps a UDP session listed if the stop ends it. Call this before the session closes its socket.
+pub(super) fn note_end(session: &AnySession, end: End, cx: &Context) {
+    // A stop also ends sessions by shortening their `udp_timeout`.
+    if matches!(
+        (session, end),
+        (AnySession::Udp(_), End::Shutdown | End::UdpTimeout)
+    ) && !cx.shared.is_accepting.load(Ordering::Relaxed)
+        && let Some(record) = session.record().filter(|it| it.server.is_some())
+    {
+        cx.shared.lasting.stopped.locked().push(record);
     }
 }
 
