@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 use super::{NodeParts, StartError};
 use crate::config::{Environment, ProcessSettings};
 use crate::stick_table::replicated::node::{Absence, Node};
+use crate::stick_table::save::load::Restored;
 use crate::stick_table::save::{self, KeyShape, TableSaver};
 use crate::stick_table::standalone::restore::RestoredEntry;
 use crate::util::clock::Clock;
@@ -51,7 +52,7 @@ impl OwnTable {
         let (path, shape) = files(parts.config, parts.environment);
         let mut absence = AbsenceFile::new(&path, Arc::new(RealDisk));
         let restored = save::load_sticks(&path, &shape, SystemTime::now())?;
-        absence.restore(node, restored.entries, restored.clean);
+        absence.restore(node, restored.entries, restored.downtime);
         let saver = TableSaver::start(
             Arc::clone(node.fallback().table()),
             &path,
@@ -113,6 +114,20 @@ pub(super) fn check(config: &ProcessSettings, environment: &Environment) -> Resu
     Ok(())
 }
 
+/// Reads the saved fallback stick table, and the period in which the node has served alone. Changes
+/// no file, and only logs errors.
+pub(super) fn read(
+    config: &ProcessSettings,
+    environment: &Environment,
+) -> (Restored, Option<Absence>) {
+    let (path, shape) = files(config, environment);
+    let restored = save::read_sticks(&path, &shape, SystemTime::now());
+    let restored = restored
+        .inspect_err(|error| log::error!("cannot read {}: {}", error.path.display(), error.source));
+    let absence = AbsenceFile::new(&path, Arc::new(RealDisk)).read();
+    (restored.unwrap_or_default(), absence.ok())
+}
+
 fn files(config: &ProcessSettings, environment: &Environment) -> (PathBuf, KeyShape) {
     let shape = KeyShape::of(config, environment.key_type);
     (environment.raft_path.join("alone/stick_table"), shape)
@@ -144,8 +159,14 @@ impl AbsenceFile {
 
     /// Loads into `node` the sticks (`entries`) that the previous process used without a leader.
     /// They are loaded even if the `absence` file is missing or unreadable. Without that file their
-    /// age is unknown, so the Raft log wins if it has another group for a client.
-    pub fn restore(&mut self, node: &Node, mut entries: Vec<RestoredEntry>, was_clean: bool) {
+    /// age is unknown, so the Raft log wins if it has another group for a client. `downtime` is `None`
+    /// after a crash.
+    pub fn restore(
+        &mut self,
+        node: &Node,
+        mut entries: Vec<RestoredEntry>,
+        downtime: Option<Duration>,
+    ) {
         let path = self.file.path().display();
         match self.read() {
             Ok(absence) => self.written = Some(absence),
@@ -159,7 +180,7 @@ impl AbsenceFile {
                 counted(entries.len() as u64, "client")
             ),
         }
-        node.fallback().restore(entries, was_clean, self.written);
+        node.fallback().restore(entries, downtime, self.written);
     }
 
     fn read(&self) -> io::Result<Absence> {

@@ -229,6 +229,15 @@ impl Mode {
         }
     }
 
+    /// Stops the ageing of the sticks that this node serves alone. The cluster's sticks keep ageing,
+    /// because their clients can reach other nodes.
+    pub fn stop_ageing(&self, now: Millis) {
+        match self {
+            Mode::Standalone { table, .. } => table.stop_ageing(now),
+            Mode::Clustered(cluster) => cluster.node().fallback().table().stop_ageing(now),
+        }
+    }
+
     /// Stops saving the stick table or stops Raft, so that the new process of an upgrade can use
     /// the state files and Raft's ports.
     pub fn hand_over(self) {

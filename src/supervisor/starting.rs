@@ -26,8 +26,11 @@ use crate::net::resolve::Resolver;
 use crate::proxy::{self, InheritedListeners, Proxy};
 use crate::recovery::Recovery;
 use crate::stats::{self, Statistics};
+use crate::stick_table::Table;
 use crate::stick_table::save::{self, KeyShape};
+use crate::stick_table::standalone::restore::RestoredEntry;
 use crate::util::clock::Clock;
+use crate::util::counted;
 use crate::util::state_file::PathLock;
 use crate::util::watched_loops::WatchedLoops;
 
@@ -140,8 +143,13 @@ impl<'a> Starting<'a> {
         let shape = KeyShape::of(parts.config, parts.environment.key_type);
         let mut entries = save::load_sticks(path, &shape, SystemTime::now())?.entries;
         if let Some(table) = self.mode.table() {
-            let count = table.restore_sticks(entries, self.clock.now());
-            log::info!("{count} stick entries restored from {}", path.display());
+            // Only a cluster node saves the cluster's ids, so the previous process was one.
+            if self.saved_groups.has_cluster_ids() && !path.exists() {
+                self.take_sticks_of_cluster(table, shape);
+            } else {
+                let count = table.restore_sticks(entries, self.clock.now());
+                log::info!("{count} stick entries restored from {}", path.display());
+            }
         } else {
             entries.retain_mut(|entry| {
                 let id = self.groups.id_in_cluster(entry.group);
@@ -151,6 +159,33 @@ impl<'a> Starting<'a> {
             parts.standalone_entries = entries;
         }
         Ok(())
+    }
+
+    /// Fills the table of a node that has left its cluster with the sticks in its Raft directory.
+    fn take_sticks_of_cluster(&self, table: &Table, shape: KeyShape) {
+        let (environment, path) = (self.parts.environment, &self.parts.standalone_path);
+        let ids = self.saved_groups.ids_after_cluster(&self.groups);
+        let convert = |stick: RestoredEntry| {
+            let group = *ids.get(&stick.group)?;
+            // The `key` may have changed too, and one stick of another shape would spoil the save.
+            let fits = stick.key.slice.is_none() || shape.allows_slice(stick.key.ip);
+            fits.then_some(RestoredEntry { group, ..stick })
+        };
+        let sticks = cluster::former_sticks(self.parts.config, environment);
+        let sticks = sticks.into_iter().filter_map(convert).collect();
+        let count = table.restore_sticks(sticks, self.clock.now());
+        log::warn!(
+            "this node has left its cluster, and starts standalone with {} from {}",
+            counted(count as u64, "stick"),
+            environment.raft_path.display()
+        );
+        // Save at once. This start drops the cluster's ids from the saved groups, so a start after
+        // a crash would not read the Raft directory again.
+        if count > 0
+            && let Err(error) = save::save_once(table, path, shape, self.clock.now())
+        {
+            log::error!("cannot save the stick table in {}: {error}", path.display());
+        }
     }
 
     /// Restores the states of the health checks from `handed`, which the old process of an upgrade

@@ -39,6 +39,7 @@ impl Supervisor {
             ControlFlow::Break(()) => Duration::ZERO,
         };
         crate::stick_table::history::flush();
+        self.mode.stop_ageing(self.clock.now());
         self.proxy.stop_accepting();
         if let Some(cluster) = self.mode.cluster() {
             cluster.share_sticks(&self.proxy.in_force().config);

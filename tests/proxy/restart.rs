@@ -188,20 +188,6 @@ fn an_unused_entry_survives_many_clean_stops() {
     assert_eq!(fleet.served_by(1, PORT), "g1");
 }
 
-#[test]
-#[ignore = "takes long"]
-fn after_a_clean_stop_entries_expire_during_the_downtime() {
-    let fleet = Fleet::new(2);
-    let settings = turns(&fleet).set("expiration", 3);
-    let mut proxy = Proxy::start(&settings);
-    assert_eq!(fleet.served_by(0, PORT), "g0");
-    assert_eq!(fleet.served_by(1, PORT), "g1");
-    assert_eq!(proxy.stop(), 0);
-    std::thread::sleep(Duration::from_secs(4));
-    let _proxy = proxy.start_again(&patient(&settings));
-    assert_eq!(fleet.served_by(1, PORT), "g0", "it ran out while down");
-}
-
 /// Files in the state directory that were set aside.
 fn set_aside(proxy: &Proxy) -> Vec<PathBuf> {
     let path = proxy.state().stick_table_path();

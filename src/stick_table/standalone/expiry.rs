@@ -24,6 +24,17 @@ use super::shard::{Expired, Shard};
 use super::{Settings, Table};
 
 impl Table {
+    /// Stops the sticks from ageing, because the listeners close and clients can no longer renew them.
+    /// Sweeps then remove no stick, and saves record the time that each stick had left at `now`.
+    pub(crate) fn stop_ageing(&self, now: Millis) {
+        self.ageing_stopped_at.get_or_init(|| now);
+    }
+
+    /// Returns the time up to which the sticks have aged. That is `now`, unless ageing has stopped.
+    pub(crate) fn aged_until(&self, now: Millis) -> Millis {
+        self.ageing_stopped_at.get().map_or(now, |&at| at.min(now))
+    }
+
     /// Removes expired sticks. If the table exceeds its limit, also evicts idle sticks of UDP
     /// clients that no server has answered. Returns the number of removed sticks.
     pub fn sweep(&self, now: Millis) -> u64 {
@@ -56,6 +67,9 @@ impl Table {
     /// Removes up to [`SLOTS_PER_LOCK`] expired sticks from one shard. Returns whether more expired
     /// sticks remain.
     pub(super) fn sweep_some(&self, shard: usize, now: Millis) -> bool {
+        if self.ageing_stopped_at.get().is_some() {
+            return false;
+        }
         let mut removed: HashMap<(StickId, Visits), usize> = HashMap::new();
         let mut shard = self.shards[shard].lock();
         let now = shard.advance(now);

@@ -29,7 +29,7 @@ pub(super) mod shard;
 
 use std::ops::DerefMut;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
 use crossbeam_utils::CachePadded;
@@ -103,6 +103,8 @@ pub struct Table {
     hasher: KeyHasher,
     journal_signal: JournalSignal,
     balancer: Balancer,
+    /// The time at which [`Table::stop_ageing`] was called.
+    ageing_stopped_at: OnceLock<Millis>,
 }
 
 #[derive(Debug)]
@@ -128,8 +130,10 @@ impl Sharded for Table {
     }
 
     fn moment(&self, now: Millis) -> Moment {
-        let expirations = self.expirations();
-        Moment { now, expirations }
+        Moment {
+            now: self.aged_until(now),
+            expirations: self.expirations(),
+        }
     }
 }
 
@@ -152,6 +156,7 @@ impl Table {
             hasher,
             journal_signal: JournalSignal::default(),
             balancer: Balancer::default(),
+            ageing_stopped_at: OnceLock::new(),
         }
     }
 

@@ -285,8 +285,7 @@ fn entry(reader: &mut Reader<'_>, shape: KeyShape) -> Result<SavedEntry> {
     };
     let slice = if form & FORM_SLICE != 0 {
         let length = reader.u16()?;
-        let has_slices = shape.key_type.slice().is_some() || ip.service() != ServiceId::UNNAMED;
-        if !has_slices || usize::from(length) > MAX_SLICE_END {
+        if !shape.allows_slice(ip) || usize::from(length) > MAX_SLICE_END {
             return Err(Malformed::TooLong(length.into()));
         }
         Some(reader.take(length.into())?.into())

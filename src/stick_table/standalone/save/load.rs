@@ -23,9 +23,10 @@ use super::paths::Paths;
 pub(crate) struct Restored {
     /// The sticks to pass to `Table::restore_sticks`.
     pub entries: Vec<RestoredEntry>,
-    /// Whether the previous process stopped cleanly, or there was none. If so, each stick has the
-    /// time it had left, minus the downtime. Otherwise each stick gets a full expiration.
-    pub clean: bool,
+    /// The time since the previous process stopped cleanly, or zero if there was none. Each stick
+    /// has the time that it had left at that stop. After a crash this is `None`, and each stick gets
+    /// a full expiration.
+    pub downtime: Option<Duration>,
     /// The messages that were logged while the files were read.
     pub notes: Vec<String>,
 }
@@ -43,35 +44,16 @@ pub(crate) fn load_sticks(
     shape: &KeyShape,
     now: SystemTime,
 ) -> Result<Restored, LoadError> {
-    let mut loading = Loading {
-        paths: Paths::new(path),
-        shape: *shape,
-        now_ms: unix_ms(now),
-        notes: Vec::new(),
-        has_bad_files: false,
-        unreadable: None,
-    };
-    let save = loading.read_save();
-    let first_journal = save.as_ref().map_or(0, |(header, _)| header.sequence);
-    let journals = loading.journals_from(first_journal);
-    let (entries, clean) = match save {
-        Some((header, saved)) if header.clean && journals.is_empty() => {
-            (loading.after_clean_stop(&header, saved), true)
-        }
-        save => {
-            let saved = save.map_or_else(Vec::new, |(_, saved)| saved);
-            let clean = saved.is_empty() && journals.is_empty() && !loading.has_bad_files;
-            (loading.after_unclean_end(saved, &journals), clean)
-        }
-    };
-    if let Some(error) = loading.unreadable {
-        return Err(error);
-    }
-    Ok(Restored {
-        entries,
-        clean,
-        notes: loading.notes,
-    })
+    Loading::new(path, shape, now, BadFile::SetAside).run()
+}
+
+/// Works like [`load_sticks`], but renames no file.
+pub(crate) fn read_sticks(
+    path: &Path,
+    shape: &KeyShape,
+    now: SystemTime,
+) -> Result<Restored, LoadError> {
+    Loading::new(path, shape, now, BadFile::Leave).run()
 }
 
 /// Returns one message for each file that [`load_sticks`] would reject and rename because of its
@@ -116,17 +98,63 @@ pub struct LoadError {
 /// Maps each key to the group and eviction rank from its most recent saved record.
 type Latest = HashMap<Key, (StickId, Visits)>;
 
+/// What happens to a file that cannot be used.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum BadFile {
+    SetAside,
+    Leave,
+}
+
 struct Loading {
     paths: Paths,
     shape: KeyShape,
     now_ms: u64,
     notes: Vec<String>,
+    bad_file: BadFile,
     has_bad_files: bool,
     /// The error for the first file that could not be read. It makes the whole load fail.
     unreadable: Option<LoadError>,
 }
 
 impl Loading {
+    fn new(path: &Path, shape: &KeyShape, now: SystemTime, bad_file: BadFile) -> Loading {
+        Loading {
+            paths: Paths::new(path),
+            shape: *shape,
+            now_ms: unix_ms(now),
+            notes: Vec::new(),
+            bad_file,
+            has_bad_files: false,
+            unreadable: None,
+        }
+    }
+
+    fn run(mut self) -> Result<Restored, LoadError> {
+        let save = self.read_save();
+        let first_journal = save.as_ref().map_or(0, |(header, _)| header.sequence);
+        let journals = self.journals_from(first_journal);
+        let (entries, downtime) = match save {
+            Some((header, saved)) if header.clean && journals.is_empty() => {
+                let downtime = Duration::from_millis(self.now_ms.saturating_sub(header.wall_ms));
+                (self.after_clean_stop(saved, downtime), Some(downtime))
+            }
+            save => {
+                let saved = save.map_or_else(Vec::new, |(_, saved)| saved);
+                let is_first_start = saved.is_empty() && journals.is_empty() && !self.has_bad_files;
+                let entries = self.after_unclean_end(saved, &journals);
+                (entries, is_first_start.then_some(Duration::ZERO))
+            }
+        };
+        if let Some(error) = self.unreadable {
+            return Err(error);
+        }
+        Ok(Restored {
+            entries,
+            downtime,
+            notes: self.notes,
+        })
+    }
+
     fn read_save(&mut self) -> Option<(Header, Vec<SavedEntry>)> {
         let path = self.paths.save().to_owned();
         let mut entries = Vec::new();
@@ -137,7 +165,7 @@ impl Loading {
         match read {
             Ok(header) => Some((header, entries)),
             Err(why) => {
-                self.set_aside(&path, why);
+                self.reject(&path, why);
                 None
             }
         }
@@ -159,29 +187,26 @@ impl Loading {
         }
     }
 
-    /// Subtracts the downtime from the sticks of a clean save, and returns those that have time
-    /// left.
-    fn after_clean_stop(&mut self, header: &Header, saved: Vec<SavedEntry>) -> Vec<RestoredEntry> {
-        // If the wall clock went back, the downtime is unknown and nothing is deducted.
-        let downtime_ms = self.now_ms.saturating_sub(header.wall_ms);
-        let found = saved.len();
-        let mut entries = Vec::new();
-        for entry in saved.into_iter().filter(|it| it.left_ms > downtime_ms) {
-            let left = Duration::from_millis(entry.left_ms - downtime_ms);
-            entries.push(RestoredEntry {
-                key: entry.key,
-                group: entry.group,
-                remaining: Remaining::Left(left),
-                visits: entry.visits,
-            });
-        }
+    /// Gives each stick of a clean save the time that it had left. The `downtime` does not count,
+    /// because no client could renew its stick meanwhile.
+    fn after_clean_stop(
+        &mut self,
+        saved: Vec<SavedEntry>,
+        downtime: Duration,
+    ) -> Vec<RestoredEntry> {
         self.note(format!(
-            "found {found} sticks in {}, saved at a clean stop {:.1} s ago; {} have not expired since",
+            "found {} sticks in {}, saved at a clean stop {:.1} s ago",
+            saved.len(),
             self.paths.save().display(),
-            downtime_ms as f64 / 1000.0,
-            entries.len()
+            downtime.as_secs_f64(),
         ));
-        entries
+        let restore = |entry: SavedEntry| RestoredEntry {
+            key: entry.key,
+            group: entry.group,
+            remaining: Remaining::Left(Duration::from_millis(entry.left_ms)),
+            visits: entry.visits,
+        };
+        saved.into_iter().map(restore).collect()
     }
 
     /// Replays the journals over the saved sticks after a crash. Each resulting stick gets a full
@@ -240,12 +265,12 @@ impl Loading {
                 "{} ends within a record, at byte {at}; the records before it are used",
                 path.display()
             )),
-            Err(why) => self.set_aside(&path, why),
+            Err(why) => self.reject(&path, why),
         }
         records
     }
 
-    fn set_aside(&mut self, path: &Path, why: Unusable) {
+    fn reject(&mut self, path: &Path, why: Unusable) {
         if let Unusable::Unreadable(source) = why {
             if source.kind() != io::ErrorKind::NotFound {
                 let path = path.to_owned();
@@ -256,17 +281,18 @@ impl Loading {
         if self.unreadable.is_some() {
             return; // leave all files untouched, because the start is going to fail
         }
-        let file = path.display();
-        let note = match set_aside(path, self.now_ms / 1000) {
-            Ok(aside) => format!(
-                "the stick table's file {file} cannot be used: {why}; set aside as {}",
-                aside.display()
-            ),
-            Err(error) => format!(
-                "the stick table's file {file} cannot be used: {why}; it could not be set aside either \
-                 ({error}) and will be overwritten"
-            ),
-        };
+        let mut note = format!(
+            "the stick table's file {} cannot be used: {why}",
+            path.display()
+        );
+        if self.bad_file == BadFile::SetAside {
+            note += &match set_aside(path, self.now_ms / 1000) {
+                Ok(aside) => format!("; set aside as {}", aside.display()),
+                Err(error) => {
+                    format!("; it could not be set aside either ({error}) and will be overwritten")
+                }
+            };
+        }
         error!("{note}");
         self.has_bad_files = true;
         self.notes.push(note);

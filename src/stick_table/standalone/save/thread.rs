@@ -3,6 +3,7 @@
 
 use std::fs::File;
 use std::io;
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::thread::{self, JoinHandle};
@@ -366,6 +367,23 @@ impl SaveThread {
             clean,
         }
     }
+}
+
+/// Writes a clean save of a table that has no `TableSaver` yet. Existing journals become outdated.
+pub(crate) fn save_once(
+    table: &Table,
+    path: &Path,
+    shape: KeyShape,
+    now: Millis,
+) -> io::Result<()> {
+    let paths = Paths::new(path);
+    let header = Header {
+        shape,
+        sequence: first_sequence(&paths, shape),
+        wall_ms: super::load::unix_ms(SystemTime::now()),
+        clean: true,
+    };
+    write_save(table, &paths, &header, now).map(drop)
 }
 
 /// Returns the number for the first new journal. It is higher than the number of every existing

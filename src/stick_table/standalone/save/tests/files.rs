@@ -27,7 +27,7 @@ fn a_clean_stop_keeps_every_key_with_its_group_and_time_left() {
     fs::remove_file(by_hand.paths.journal(1)).unwrap();
 
     let restored = load(by_hand.paths.save(), &SLICES, wall(2));
-    assert!(restored.clean, "{:?}", restored.notes);
+    assert!(restored.downtime.is_some(), "{:?}", restored.notes);
     assert_eq!(groups_of(&restored), active(&by_hand.table, second(5)));
     let left: BTreeMap<Vec<u8>, Remaining> = restored
         .entries
@@ -35,29 +35,28 @@ fn a_clean_stop_keeps_every_key_with_its_group_and_time_left() {
         .map(|entry| (name(&entry.key), entry.remaining))
         .collect();
     for (at, key) in (0..).zip(keys) {
-        // The stick expires 10 s after its activity at `at`. The save happened at second 5, and the
-        // downtime was 2 s.
-        let expected = Remaining::Left(Duration::from_secs(10 + at - 5 - 2));
+        // The stick expires 10 s after its activity at `at`. The save happened at second 5.
+        let expected = Remaining::Left(Duration::from_secs(10 + at - 5));
         assert_eq!(left[key.to_string().as_bytes()], expected);
     }
 }
 
 #[test]
-fn downtime_is_deducted_unless_the_clock_went_back() {
+fn sticks_do_not_age_between_the_closing_of_the_listeners_and_the_next_start() {
     let by_hand = ByHand::new();
-    by_hand.visit(key(1), second(0));
-    by_hand.visit(key(2), second(8));
-    by_hand.save_clean(second(8)); // key 1 has 2 s left, and key 2 has 10 s
+    by_hand.visit(key(1), second(0)); // expires before the stop
+    by_hand.visit(key(2), second(4));
+    by_hand.table.stop_ageing(second(12));
+    assert_eq!(by_hand.table.sweep(second(40)), 0);
+    by_hand.save_clean(second(40));
     fs::remove_file(by_hand.paths.journal(1)).unwrap();
-    for (downtime, alive) in [(1, 2), (2, 1), (9, 1), (10, 0), (1_000_000, 0)] {
+    for downtime in [-5_000, 1, 1_000_000] {
         let restored = load(by_hand.paths.save(), &SLICES, wall(downtime));
-        assert_eq!(restored.entries.len(), alive, "{downtime} s of downtime");
-        assert!(restored.clean);
+        let left = Vec::from_iter(restored.entries.iter().map(|it| it.remaining));
+        assert_eq!(left, [Remaining::Left(Duration::from_secs(2))]);
+        let downtime = Duration::from_secs(downtime.try_into().unwrap_or(0));
+        assert_eq!(restored.downtime, Some(downtime));
     }
-    let back = load(by_hand.paths.save(), &SLICES, wall(-5_000));
-    let full = Remaining::Left(Duration::from_secs(10));
-    assert!(back.entries.iter().any(|entry| entry.remaining == full));
-    assert_eq!(back.entries.len(), 2);
 }
 
 #[test]
@@ -68,7 +67,7 @@ fn an_unclean_end_gives_every_entry_a_full_expiration() {
     by_hand.visit(key(2), second(9));
     by_hand.journal();
     let restored = load(by_hand.paths.save(), &SLICES, wall(3600));
-    assert!(!restored.clean);
+    assert!(restored.downtime.is_none());
     assert_eq!(restored.entries.len(), 2);
     let full = |entry: &crate::stick_table::standalone::restore::RestoredEntry| {
         entry.remaining == Remaining::Full
@@ -105,16 +104,19 @@ fn every_state_of_the_files_around_a_full_save_loads_completely() {
 
     by_hand.save_clean(second(0));
     let stopped = by_hand.load();
-    assert!(stopped.clean, "the journal left is older than the save");
+    assert!(
+        stopped.downtime.is_some(),
+        "the journal left is older than the save"
+    );
     by_hand.expect_all(second(0));
     by_hand.paths.delete_journals_before(3).unwrap();
-    assert!(by_hand.load().clean);
+    assert!(by_hand.load().downtime.is_some());
     by_hand.expect_all(second(0));
 
     // Simulate the next process, which has created its journal but has not written a save yet.
     by_hand.rotate();
     by_hand.rotate();
-    assert!(!by_hand.load().clean);
+    assert!(by_hand.load().downtime.is_none());
     by_hand.visit(key(5), second(0));
     by_hand.journal();
     by_hand.expect_all(second(0));
@@ -223,7 +225,7 @@ fn clients_that_came_only_once_are_known_after_a_stop_and_after_a_crash() {
     by_hand.save_clean(second(1));
     by_hand.paths.delete_journals_before(2).unwrap();
     let stopped = by_hand.load();
-    assert!(stopped.clean);
+    assert!(stopped.downtime.is_some());
     assert_eq!(returned(&stopped), expected, "after a stop");
 }
 
@@ -281,7 +283,7 @@ fn unanswered_clients_are_known_after_a_stop_and_after_a_crash() {
     assert_eq!(by_hand.restored_visits(), expected, "after a crash");
     by_hand.expect_all(second(0));
     by_hand.save_clean(second(1));
-    assert!(by_hand.load().clean);
+    assert!(by_hand.load().downtime.is_some());
     assert_eq!(by_hand.restored_visits(), expected, "after a stop");
 }
 
@@ -315,7 +317,9 @@ fn no_files_mean_a_first_start() {
         folder.path().join("no/such/folder/sticks"),
     ] {
         let restored = load(&path, &SLICES, wall(0));
-        assert!(restored.clean && restored.entries.is_empty() && restored.notes.is_empty());
+        assert!(
+            restored.downtime.is_some() && restored.entries.is_empty() && restored.notes.is_empty()
+        );
     }
 }
 

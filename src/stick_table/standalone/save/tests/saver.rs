@@ -39,7 +39,7 @@ impl Process {
             cluster,
             clock,
             saver,
-            clean: restored.clean,
+            clean: restored.downtime.is_some(),
         }
     }
 
