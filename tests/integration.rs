@@ -21,6 +21,7 @@ mod power_loss;
 mod proxy;
 mod real;
 mod released;
+mod restarts;
 mod services;
 mod stats;
 mod stream_ends;

@@ -187,7 +187,7 @@ impl Host {
             &proxy.in_force(),
         );
         let mut absence = AbsenceFile::new(path, machine.disk.clone());
-        absence.restore(&node, machine.served_alone.clone(), false);
+        absence.restore(&node, machine.served_alone.clone(), None);
         let votes = SharedVotes::in_phase(machine.id, node.shared_phase());
         runtime.votes.get_or_init(|| votes.clone());
         let table = TableReader::Replicated(Arc::clone(&node));

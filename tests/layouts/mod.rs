@@ -46,11 +46,11 @@ impl Site {
     /// Starts all nodes. In `file`, the servers have the addresses `$0` to `$3`.
     pub fn start(&mut self, file: &str) {
         let config = config(self.peers, file);
+        self.cluster.config = config.clone();
         if self.peers.is_empty() {
             self.cluster.node_mut(1).launch(&config);
             self.cluster.node_mut(1).wait_ready();
         } else {
-            self.cluster.config = config;
             self.cluster.start(self.peers);
         }
     }

@@ -12,20 +12,17 @@
 
 use std::io::Write;
 use std::net::{IpAddr, SocketAddr};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use serde::Deserialize;
 
-use super::{SERVERS, Sample, set_time_of_stop};
+use super::{SERVERS, Sample};
 use crate::support::{Backend, Proxy, client, eventually, http, netns};
 
 const RELEASES: &[&str] = &[
     "cb4ee22", "8ec6f983", "99c97aae", "2ded4346", "4e8bd8ab", "f393544c", "5e37b24d", "4f5701d6",
     "4f38cc7b",
 ];
-
-/// The port of the service with `key = "everybody"`.
-const WRITER: u16 = 20_413;
 
 #[derive(Deserialize)]
 struct Expected {
@@ -112,22 +109,8 @@ fn start<const N: usize>(sample: &Sample, nodes: [(&str, usize); N]) -> [Proxy; 
 #[ignore = "needs root"]
 fn a_node_that_was_stopped_keeps_the_clients_of_all_services() {
     with_each_release("services/stopped", |sample, expected| {
-        set_time_of_stop(&sample.path("services/stopped/stick"), SystemTime::now());
         let [proxy] = start(sample, [("services/stopped", 0)]);
         expected.assert_kept_by(&proxy);
-    });
-}
-
-#[test]
-#[ignore = "needs root"]
-fn only_the_stick_of_everybody_outlasts_a_stop_of_a_week() {
-    with_each_release("services/stopped", |sample, expected| {
-        let a_week_ago = SystemTime::now() - Duration::from_secs(7 * 24 * 3600);
-        set_time_of_stop(&sample.path("services/stopped/stick"), a_week_ago);
-        let [proxy] = start(sample, [("services/stopped", 0)]);
-        eventually("one stick is left", || stick_count(&proxy) == 1);
-        let visit = expected.visits.iter().find(|visit| visit.port == WRITER);
-        visit.unwrap().assert_same_server(&proxy);
     });
 }
 

@@ -236,6 +236,17 @@ impl SavedGroups {
         self.groups.iter().any(|group| group.cluster_id.is_some())
     }
 
+    /// Maps each saved group's id in the cluster's stick table to its standalone id in `update`.
+    /// Groups that `update` lacks are left out.
+    pub(crate) fn ids_after_cluster(&self, update: &GroupUpdate) -> HashMap<StickId, StickId> {
+        let ids = |(before, group): (&Option<usize>, &SavedGroup)| {
+            let in_cluster = self.groups[(*before)?].cluster_id?;
+            Some((in_cluster, StickId(group.standalone_id())))
+        };
+        let groups = update.renumbering.before.iter().zip(&update.groups);
+        groups.filter_map(ids).collect()
+    }
+
     /// Assigns each of `groups` its id in a standalone node's stick table. A group that was
     /// configured before keeps its id. A new group inherits the id of the group that it replaces,
     /// or else gets an unused id, preferably its own number. `before` holds each group's index in

@@ -14,7 +14,7 @@ use crate::groups::Status;
 use crate::net::bind_source;
 use crate::proxy::generation::LocalGeneration;
 use crate::proxy::session::{AnySession, Review, Session, Step, Tcp, Udp};
-use crate::proxy::{End, shares, udp};
+use crate::proxy::{End, lasting, shares, udp};
 use crate::stick_table::route::{Route, StickTable};
 use crate::util::clock::Millis;
 
@@ -101,6 +101,7 @@ impl Sessions {
 
     pub fn close(&mut self, cx: &mut Context, id: SessionId, end: End) {
         if let Some(mut session) = self.arena.remove(id) {
+            lasting::note_end(&session, end, cx);
             session.close(cx, end);
             // Close the sockets first, so that their descriptors are free before another connection
             // is admitted.

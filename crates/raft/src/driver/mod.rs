@@ -62,6 +62,6 @@ pub use config::{
 pub use handle::{Handle, RequestError};
 pub use node::{start, start_preloaded, start_with_lease};
 pub use peers::Conflict;
-pub use preload::Preloaded;
+pub use preload::{Preloaded, replay};
 pub use status::{Counters, Status, Trouble};
 pub use system::{Spawner, THREADS, boot_time, set_spawner};

@@ -220,8 +220,9 @@ impl Claims {
     /// fields of the same name in [`Claim`].
     fn push_claim(&self, used: Use, first_unseen: u64, majority_since: Option<LogTime>) {
         let (state, now) = (self.fallback.state(), self.cx.runtime.running_time());
-        let is_known = state.crashed_at.is_none_or(|at| used.active_at > at);
-        let mut idle_ms = in_ms(now.since(used.active_at));
+        let active_at = self.fallback.real_activity(&used);
+        let is_known = active_at.is_some() && state.crashed_at.is_none_or(|at| used.active_at > at);
+        let mut idle_ms = in_ms(now.since(active_at.unwrap_or(now)));
         let expiration_ms = self.expiration_ms_of(&used.key);
         if used.is_copy {
             idle_ms += COPY_DELAY_MS.min(expiration_ms.saturating_sub(idle_ms) / 4);

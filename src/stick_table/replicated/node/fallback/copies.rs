@@ -32,9 +32,9 @@ impl Fallback {
             group,
             left_ms,
         };
-        let mut sticks = Vec::from_iter(uses.into_iter().map(|it| {
-            let expires = it.active_at + expirations.of(it.key.ip.service());
-            stick(it.key, it.group, in_ms(expires.since(now)))
+        let mut sticks = Vec::from_iter(uses.into_iter().filter_map(|it| {
+            let expires = self.real_activity(&it)? + expirations.of(it.key.ip.service());
+            Some(stick(it.key, it.group, in_ms(expires.since(now))))
         }));
         if next.is_none() {
             self.forget_outdated_removals();
@@ -55,7 +55,7 @@ impl Fallback {
         let (key, now) = (stick.key.as_ref(), self.cx.runtime.running_time());
         let expiration_ms = self.table.expirations().ms_of(key.ip.service());
         let own_at = match self.table.use_of(key, now) {
-            Some(used) => self.is_own(&used).then_some(used.active_at),
+            Some(used) => self.real_activity(&used).filter(|_| self.is_own(&used)),
             None => self.removals.locked().get(&stick.key).map(|it| it.1),
         };
         let idle_ms = expiration_ms.saturating_sub(stick.left_ms);

@@ -37,6 +37,7 @@ use crate::groups::StickId;
 use crate::stick_table::listing::{Shard as _, Sharded};
 use crate::stick_table::replicated::capability::Capability;
 use crate::stick_table::replicated::entry::Entry;
+use crate::stick_table::standalone::Use;
 use crate::stick_table::standalone::restore::RestoredEntry;
 use crate::stick_table::store::{SLOTS_PER_LOCK, StoredEntry};
 use crate::stick_table::{
@@ -80,7 +81,7 @@ impl Absence {
 
     /// Returns whether the replica's stick of this client has expired while the node was without a
     /// leader.
-    fn has_ended(self, client: ClientIp, expirations: &Expirations) -> bool {
+    pub fn has_ended(self, client: ClientIp, expirations: &Expirations) -> bool {
         self.has_lapsed_after(expirations.ms_of(client.service())) && !client.has_endless_stick()
     }
 
@@ -123,6 +124,8 @@ struct State {
     /// The time at which the fallback table was restored after a crash, if it was. The last
     /// activity of the restored sticks is unknown.
     crashed_at: Option<Millis>,
+    /// The time at which the fallback table was restored after a clean stop, and the downtime before it.
+    restarted: Option<(Millis, Duration)>,
     /// The last applied log index when this process began to serve alone in the current absence.
     applied: Index,
     /// Whether the log ran during the absence, but too slowly for any node to serve from it.
@@ -173,7 +176,13 @@ impl Fallback {
 
     /// Restores the fallback table that an earlier process has saved. Sets the phase to `Resuming`
     /// if that process had not finished rejoining the cluster. Call this before the first tick.
-    pub fn restore(&self, entries: Vec<RestoredEntry>, was_clean: bool, absence: Option<Absence>) {
+    /// `downtime` is `None` after a crash.
+    pub fn restore(
+        &self,
+        entries: Vec<RestoredEntry>,
+        downtime: Option<Duration>,
+        absence: Option<Absence>,
+    ) {
         let now = self.cx.runtime.running_time();
         self.table.restore_sticks(entries, now);
         // Count the open connections in the restored table. In an upgrade they were taken over
@@ -183,7 +192,8 @@ impl Fallback {
         *self.state.locked() = State {
             absence,
             since: now,
-            crashed_at: (!was_clean).then_some(now),
+            crashed_at: downtime.is_none().then_some(now),
+            restarted: downtime.map(|it| (now, it)),
             followed_at: now,
             ..State::default()
         };
@@ -243,6 +253,21 @@ impl Fallback {
 
     fn state(&self) -> State {
         *self.state.locked()
+    }
+
+    /// Returns when a client was last active, for comparison with its activity on other nodes. A
+    /// restored stick looks younger than it is, because it did not age during the downtime.
+    ///
+    /// Other nodes derive the stick's expiry from this time. So the time counts as unknown, as after
+    /// a crash, if the downtime would cost the stick more than half of what it has left.
+    fn real_activity(&self, used: &Use) -> Option<Millis> {
+        let is_restored = |&(at, _): &(Millis, Duration)| used.active_at <= at && !used.is_copy;
+        let Some((_, downtime)) = self.state().restarted.filter(is_restored) else {
+            return Some(used.active_at);
+        };
+        let expires = used.active_at + self.table.expirations().of(used.key.ip.service());
+        let left = expires.since(self.cx.runtime.running_time());
+        (left.is_zero() || downtime <= left / 2).then(|| used.active_at - downtime)
     }
 
     /// Returns whether the fallback table may be in use. If this is `false`, the table is empty and
@@ -363,7 +388,7 @@ impl Fallback {
     pub(super) fn lapse_if_due(&self) {
         let expirations = self.table.expirations();
         let mut state = self.state.locked();
-        let now = self.cx.runtime.running_time();
+        let now = self.table.aged_until(self.cx.runtime.running_time());
         if self.others_use_log() {
             state.followed_at = now;
         }
@@ -418,7 +443,7 @@ impl Fallback {
         self.failovers.locked().clear();
         self.forget_replaced();
         let mut state = self.state.locked();
-        (state.absence, state.crashed_at) = (None, None);
+        (state.absence, state.crashed_at, state.restarted) = (None, None, None);
         drop(state);
         self.cx.runtime.phase_changed();
     }
