@@ -17,7 +17,7 @@
 //! - Version 3 stores all ranks. It repeats the version in the header, so that a checksum covers
 //!   it. Its journals have 'R' frames with removed entries, of which only the key is used.
 
-use crate::config::{KeyType, MAX_SLICE_END, ServiceId};
+use crate::config::{KeyType, MAX_SLICE_END};
 use crate::groups::StickId;
 use crate::stick_table::standalone::entry::Entry;
 use crate::stick_table::store::StoredEntry;
