@@ -4,7 +4,6 @@
 
 use std::collections::HashMap;
 use std::fmt;
-use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -72,12 +71,6 @@ impl Authorities {
 /// A certificate with its private key. Displays as `checksum 1c291ca3`.
 #[derive(Debug)]
 pub struct ClientCertificate(pub(crate) Arc<CertifiedKey>);
-
-// Implement the unwind-safety traits by hand, because rustls stores the private key as a trait
-// object that lacks them. The key is immutable, so a panic cannot leave it half changed. Without
-// these impls, no type that contains a health check would be unwind safe.
-impl UnwindSafe for ClientCertificate {}
-impl RefUnwindSafe for ClientCertificate {}
 
 impl PartialEq for ClientCertificate {
     fn eq(&self, other: &ClientCertificate) -> bool {

@@ -83,23 +83,6 @@ impl Environment {
         sources.environment()
     }
 
-    /// Builds the environment for a command to a running service. Variables that `vars` does not
-    /// return are read from `file`.
-    ///
-    /// # Errors
-    /// Fails like [`Environment::from_vars`].
-    pub fn for_subcommand_from(
-        vars: impl Fn(&str) -> Option<OsString>,
-        file: &Path,
-    ) -> Result<Environment, Problems> {
-        let sources = Sources {
-            vars: Box::new(vars),
-            file: Some(DefaultsFile::read(file)),
-            instance: None,
-        };
-        sources.environment()
-    }
-
     /// Adds a warning for each unknown variable in `names` that begins with `TCPFFEE_`, because it
     /// is probably misspelled.
     pub fn warn_of_unknown(&mut self, names: impl IntoIterator<Item = String>) {
@@ -127,13 +110,6 @@ impl Environment {
 /// Returns the paths at which a running process may have its PID file, in the order to try them.
 /// Only the variables that determine this path are read, so a bad value in another variable cannot
 /// keep a command from finding the process.
-pub fn running_pid_paths_from(
-    vars: impl Fn(&str) -> Option<OsString>,
-    file: &Path,
-) -> Vec<PathBuf> {
-    pid_paths(vars, &DefaultsFile::read(file))
-}
-
 pub(super) fn pid_paths(
     vars: impl Fn(&str) -> Option<OsString>,
     file: &DefaultsFile,

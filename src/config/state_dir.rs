@@ -199,7 +199,7 @@ impl StateDir {
     /// this process lacks are taken from the service's file in `/etc/default`.
     ///
     /// # Errors
-    /// Fails like [`Environment::for_subcommand_from`].
+    /// Fails like [`Environment::from_vars`].
     pub fn environment_for_subcommand(&self) -> Result<Environment, Problems> {
         self.sources_for_subcommand()
             .environment()

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tcpffee_raft::ids::NodeId;
 
 use crate::config::{FallAction, GroupId, HealthCheck, TargetAddr};
-use crate::groups::{Group, Status, StickId};
+use crate::groups::Group;
 use crate::util::clock::{Clock, Millis};
 
 use super::Health;
@@ -109,7 +109,10 @@ impl Health {
 impl HealthView {
     /// Returns the stick id, status and reason of each group that is Draining or Disabled because
     /// of its health checks, or because DNS no longer returns its discovered address.
-    pub(crate) fn groups_not_up(&self) -> Vec<(StickId, Status, String)> {
+    #[cfg(test)]
+    pub(crate) fn groups_not_up(
+        &self,
+    ) -> Vec<(crate::groups::StickId, crate::groups::Status, String)> {
         self.checks.read().statuses()
     }
 

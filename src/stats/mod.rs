@@ -9,8 +9,7 @@
 //! function below that type. If Prometheus should get the value too, also add a row to [`metrics`].
 //!
 //! Tests generate the OpenAPI document from the response types, and the manual's tables from the
-//! metric rows. Run `UPDATE_DOCS=1 cargo test --lib stats::spec` and `UPDATE_DOCS=1 cargo test
-//! --test integration stats::metrics`.
+//! metric rows. Run `UPDATE_DOCS=1 cargo test --lib stats::`.
 
 pub mod api; // the JSON API: one file per path
 pub(crate) mod comeback; // reports what `tcpffee enable --wait` must still wait for

@@ -130,13 +130,6 @@ impl<'a> Reader<'a> {
         self.flag()?.then(|| value(self)).transpose()
     }
 
-    /// Reads the number of items in a list, stored as a `u32`. Fails if the number exceeds `limit`,
-    /// or if the remaining bytes cannot hold that many items of `item_bytes` each.
-    pub fn count(&mut self, limit: usize, item_bytes: usize) -> Result<usize> {
-        let count = self.u32()?;
-        self.checked_count(count.into(), limit, item_bytes)
-    }
-
     /// Reads the number of items in a list, stored as a varint. Fails if the number exceeds `limit`
     /// or the number of remaining bytes.
     pub fn varint_count(&mut self, limit: usize) -> Result<usize> {
@@ -233,9 +226,14 @@ mod tests {
     #[test]
     fn counts_are_checked_before_they_are_used() {
         let bytes = [3, 0, 0, 0, 1, 2, 3];
-        assert_eq!(Reader::new(&bytes).count(3, 1), Ok(3));
-        assert_eq!(Reader::new(&bytes).count(3, 2), Err(Malformed::Truncated));
-        assert_eq!(Reader::new(&bytes).count(2, 1), Err(Malformed::TooLong(3)));
+        let count = |limit, item_bytes| {
+            let mut reader = Reader::new(&bytes);
+            let count = reader.u32()?;
+            reader.checked_count(count.into(), limit, item_bytes)
+        };
+        assert_eq!(count(3, 1), Ok(3));
+        assert_eq!(count(3, 2), Err(Malformed::Truncated));
+        assert_eq!(count(2, 1), Err(Malformed::TooLong(3)));
         assert_eq!(
             Reader::new(&[9, 1]).varint_count(9),
             Err(Malformed::Truncated)

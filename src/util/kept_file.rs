@@ -3,7 +3,6 @@
 use std::fmt::Debug;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
-use std::panic::RefUnwindSafe;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -16,7 +15,7 @@ use super::wait_until;
 pub(crate) type DiskJob = Box<dyn FnOnce() + Send>;
 
 /// The storage for small state files. The simulation implements it in memory.
-pub(crate) trait Disk: Debug + Send + Sync + RefUnwindSafe {
+pub(crate) trait Disk: Debug + Send + Sync {
     /// Reads at most the first `most` bytes of a file.
     fn read(&self, path: &Path, most: u64) -> io::Result<Vec<u8>>;
     /// Replaces the file's content with `bytes`, or removes the file if `bytes` is `None`.

@@ -8,7 +8,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use tcpffee_raft::driver::Status;
 use tcpffee_raft::ids::NodeId;
 
 use crate::util::clock::Millis;
@@ -31,20 +30,6 @@ struct Silence {
 }
 
 impl Liveness {
-    /// Updates how long each of `nodes` has been silent, using the Raft `status`.
-    pub fn update<'a>(
-        &mut self,
-        now: Millis,
-        nodes: impl IntoIterator<Item = &'a NodeId>,
-        status: &Status,
-    ) {
-        let silent_ms = |&node: &NodeId| {
-            let member = status.members.iter().find(|member| member.id == node);
-            (node, member.and_then(|member| member.silent_ms))
-        };
-        self.advance(now, nodes.into_iter().map(silent_ms));
-    }
-
     /// Updates how long each node has been silent. Each item has the ms since the node's last
     /// message, as Raft measures it, or `None` if this leader has never had one. A node's silence
     /// is counted from the first update at the earliest, because the previous leader may have heard

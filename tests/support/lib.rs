@@ -12,6 +12,7 @@ pub mod block; // loopback addresses for one test
 pub mod bulk; // large streams with known contents
 pub mod client; // clients with an address of their choice
 pub mod cluster; // whole clusters in network namespaces
+pub mod exposition; // a parser for Prometheus' text format
 pub mod far_link; // a link with delay and loss
 pub mod fleet; // the usual setup: groups with echo servers
 pub mod guide; // examples in docs/
@@ -32,6 +33,7 @@ pub mod service_manager; // in the place of systemd
 pub mod settings; // the configuration of a test
 pub mod signals; // what the started programs inherit
 pub mod slow_disk; // syncs that are slow, hang or fail
+mod socket_option;
 pub mod startup; // the same settings on every machine
 pub mod stopped_thread; // stops one thread of a process
 pub mod traffic; // clients in the background
@@ -47,6 +49,8 @@ pub use host_names::HostNames;
 pub use log::{Log, Session};
 pub use proxy::{Builder, Proxy};
 pub use settings::Settings;
+pub use socket_option::set_int;
+pub use startup::raise_limit;
 pub use traffic::Traffic;
 pub use wait::{PATIENCE, eventually};
 

@@ -42,7 +42,7 @@ macro_rules! prepare_at_startup {
 /// The process must have no other thread, because this function changes the environment.
 pub unsafe extern "C" fn prepare() {
     super::signals::reset();
-    raise_descriptor_limit();
+    raise_limit_to(DESCRIPTORS);
     umask(Mode::WGRP | Mode::WOTH);
     for (name, _) in env::vars_os() {
         let begins_with = |start: &&str| name.as_bytes().starts_with(start.as_bytes());
@@ -58,9 +58,14 @@ pub unsafe extern "C" fn prepare() {
     }
 }
 
-fn raise_descriptor_limit() {
+/// Raises this process's limit of descriptors as far as possible, for tests with very many connections.
+pub fn raise_limit() {
+    raise_limit_to(u64::MAX);
+}
+
+fn raise_limit_to(descriptors: u64) {
     let mut limit = getrlimit(Resource::Nofile);
-    let wanted = limit.maximum.unwrap_or(u64::MAX).min(DESCRIPTORS);
+    let wanted = limit.maximum.unwrap_or(u64::MAX).min(descriptors);
     limit.current = limit.current.map(|it| it.max(wanted));
     setrlimit(Resource::Nofile, limit).expect("a soft limit may rise to the hard one");
 }

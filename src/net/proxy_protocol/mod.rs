@@ -13,7 +13,7 @@ mod tests;
 
 use std::net::SocketAddr;
 
-pub use read::{Malformed, has_signature, read};
+pub use read::{has_signature, read};
 pub use write::{LOCAL_V2, v1, v2, v2_udp};
 
 /// Maximum size of a version 2 header, including its 16 fixed bytes. Longer headers are rejected as

@@ -26,6 +26,7 @@ use crate::util::clock::Clock;
 use crate::util::locks::{Lock, ignore_poison};
 
 /// A function that resolves a host name to its addresses. It may block.
+#[cfg(test)]
 pub type Lookup = dyn Fn(&str) -> io::Result<Vec<IpAddr>> + Send + Sync;
 
 /// A function that resolves a host name, given the addresses that the name had so far.
@@ -128,6 +129,7 @@ impl ResolvedName {
     }
 
     /// Returns the name's preferred address, or `None` until the name is resolved.
+    #[cfg(test)]
     pub fn first(&self) -> Option<IpAddr> {
         let answer = self.found.load();
         answer.as_deref().and_then(|ips| ips.first().copied())
@@ -150,6 +152,7 @@ impl Resolver {
     }
 
     /// Creates a resolver with custom settings and a custom look-up function.
+    #[cfg(test)]
     pub fn with(
         settings: ResolverSettings,
         lookup: Box<Lookup>,

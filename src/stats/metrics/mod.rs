@@ -10,6 +10,9 @@ mod format; // writes Prometheus' text format, and defines `Metric`
 mod groups; // metrics of services, groups and targets
 mod node; // metrics of the proxy, the stick table and the process
 
+#[cfg(test)]
+mod tests;
+
 use std::collections::BTreeMap;
 
 use super::api::Statistics;
@@ -27,8 +30,6 @@ use crate::net::address::Port;
 use crate::proxy::generation::Generation;
 use crate::proxy::{End, GroupTraffic, PortTraffic, View};
 use format::Text;
-
-pub use format::MAX_SERIES;
 
 /// Returns the metrics for Prometheus
 #[cfg_attr(test, utoipa::path(get, path = "/metrics", tag = "node",

@@ -118,26 +118,13 @@ pub struct Server {
 }
 
 impl Server {
-    /// Starts serving the clients of `listener`, using at most `descriptors` file descriptors. An
-    /// internal Unix socket is created briefly below `directory`. The event loop is registered in
-    /// `watched_loops`, so that the watchdog notices if it hangs.
+    /// Starts the server's threads and opens at most `descriptors` descriptors, but accepts no clients
+    /// yet. Clients wait in the listen backlog until [`Server::serve`] is called. An internal Unix socket
+    /// is created briefly below `directory`. The event loop is registered in `watched_loops`, so that the
+    /// watchdog notices if it hangs.
     ///
     /// # Errors
     /// Fails if the event loop, a thread, or the socket in `directory` cannot be created.
-    pub fn start(
-        listener: TcpListener,
-        descriptors: usize,
-        directory: PathBuf,
-        handler: Arc<impl Handler + 'static>,
-        watched_loops: &WatchedLoops,
-    ) -> io::Result<Server> {
-        let mut server = Server::prepare(listener, descriptors, directory, watched_loops)?;
-        server.serve(handler);
-        Ok(server)
-    }
-
-    /// Starts the server's threads and opens its descriptors, but accepts no clients yet. Clients
-    /// wait in the listen backlog until [`Server::serve`] is called.
     pub(crate) fn prepare(
         listener: TcpListener,
         descriptors: usize,

@@ -99,14 +99,12 @@ fn start(max_clients: usize, directory: PathBuf) -> (Arc<TestHandler>, Started) 
     let handler = Arc::new(TestHandler::default());
     let descriptors = max_clients + OTHER_DESCRIPTORS;
     let watched_loops = WatchedLoops::default();
-    let server = Server::start(
-        listener,
-        descriptors,
-        directory,
-        Arc::clone(&handler),
-        &watched_loops,
-    );
-    (handler, server.map(|server| (address, server)))
+    let started =
+        Server::prepare(listener, descriptors, directory, &watched_loops).map(|mut server| {
+            server.serve(Arc::clone(&handler));
+            (address, server)
+        });
+    (handler, started)
 }
 
 /// Reads the response until the server closes the connection.

@@ -6,10 +6,10 @@ use std::process::Command;
 
 use serde_json::Value;
 
-use super::PROMTOOL;
-use super::exposition::Exposition;
-use super::snapshot::snapshot;
 use crate::support::{Fleet, Proxy, real};
+
+/// The program that knows Prometheus' formats, and its package.
+const PROMTOOL: (&str, &str) = ("promtool", "prometheus");
 
 #[test]
 #[ignore = "needs promtool"]
@@ -65,15 +65,17 @@ fn check_rules(rules: &str) {
 
 #[test]
 fn every_metric_of_the_dashboard_and_the_alerts_exists() {
-    // Only a running proxy has series of services.
     let fleet = Fleet::new(1);
     let proxy = Proxy::start(&fleet.settings);
-    let running = super::scrape(proxy.statistics());
-    // Only a cluster with a virtual IP has series of these metrics.
-    let families = running.families.iter().map(|family| &family.name);
-    let of_virtual_ips = Vec::from_iter(families.filter(|it| it.contains("_virtual_ip_")));
-    let mut samples = running.samples;
-    samples.extend(Exposition::parse(&snapshot().to_text()).samples);
+    // Every node describes all metrics, also those of which it has no series.
+    let mut existing = BTreeSet::new();
+    for family in super::scrape(proxy.statistics()).families {
+        if family.kind == "histogram" {
+            existing.extend(["bucket", "sum", "count"].map(|it| format!("{}_{it}", family.name)));
+        } else {
+            existing.insert(family.name);
+        }
+    }
     let alerts = monitoring("alerts.yml");
     let expressions = alerts
         .lines()
@@ -83,9 +85,7 @@ fn every_metric_of_the_dashboard_and_the_alerts_exists() {
     let named: BTreeSet<&str> = all.iter().flat_map(|query| metrics_in(query)).collect();
     assert!(named.len() > 40, "{named:?}");
     for name in named {
-        let exists = samples.iter().any(|sample| sample.name == name);
-        let exists = exists || of_virtual_ips.iter().any(|it| *it == name);
-        assert!(exists, "{name} is not a metric");
+        assert!(existing.contains(name), "{name} is not a metric");
     }
 }
 

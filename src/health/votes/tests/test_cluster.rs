@@ -121,7 +121,13 @@ impl Cluster {
         let votes = SharedVotes::new(raft_config.node);
         let shared = votes.clone();
         let make = Box::new(move || machine(&shared));
-        let handle = driver::start(SystemFiles, raft_config, make, None, Box::new(|_| ()));
+        let handle = driver::start(
+            SystemFiles,
+            raft_config,
+            make,
+            driver::StartOptions::default(),
+            Box::new(|_| ()),
+        );
         let handle = handle.expect("the node starts");
         let config = self.checks_config(number, "");
         let saved = self.folder.path().join(format!("{number}.healthchecks"));

@@ -3,26 +3,21 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
-use tcpffee::testing::End;
-use tcpffee::testing::metrics::Histogram;
-use tcpffee::testing::metrics::NoQuorum;
-use tcpffee::testing::metrics::NodeCounts;
-use tcpffee::testing::metrics::Port;
-use tcpffee::testing::metrics::Snapshot;
-use tcpffee::testing::metrics::Status;
-use tcpffee::testing::metrics::Timestamp;
-use tcpffee::testing::metrics::api::cluster_node::{
-    AgreedMember, AgreedState, ClusterNode, Latency,
-};
-use tcpffee::testing::metrics::api::groups::Group;
-use tcpffee::testing::metrics::api::healthchecks::{Check, CheckKind, CheckTarget};
-use tcpffee::testing::metrics::api::overview::{Overview, Reloads, Saves, Sticks, Totals, Udp};
-use tcpffee::testing::metrics::api::process::Process;
-use tcpffee::testing::metrics::api::raft::{
-    Conflict, Member, Raft, RaftCounts, RaftGroup, RaftRole,
-};
-use tcpffee::testing::metrics::{CheckState, Durations};
-use tcpffee::testing::metrics::{GroupTraffic, OTHER_PORT, PortTraffic};
+use crate::config::NoQuorum;
+use crate::groups::Status;
+use crate::health::{CheckState, Durations};
+use crate::net::address::Port;
+use crate::proxy::{End, GroupTraffic, OTHER_PORT, PortTraffic};
+use crate::stats::api::cluster_node::{AgreedMember, AgreedState, ClusterNode, Latency};
+use crate::stats::api::groups::Group;
+use crate::stats::api::healthchecks::{Check, CheckKind, CheckTarget};
+use crate::stats::api::overview::{Overview, Reloads, Saves, Sticks, Totals, Udp};
+use crate::stats::api::process::Process;
+use crate::stats::api::raft::{Conflict, Member, Raft, RaftCounts, RaftGroup, RaftRole};
+use crate::stats::metrics::Snapshot;
+use crate::stick_table::replicated::node::NodeCounts;
+use crate::util::event_log::Timestamp;
+use crate::util::histogram::Histogram;
 
 /// A node of a cluster with two groups and a check.
 pub fn snapshot() -> Snapshot {

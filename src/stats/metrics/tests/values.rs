@@ -1,7 +1,6 @@
 //! Every value of the snapshot appears in its metric.
 
-use super::exposition::Exposition;
-use super::snapshot::snapshot;
+use super::{Exposition, snapshot};
 
 /// A series, by its name and labels, and its value.
 type Expected<'a> = (&'a str, &'a [(&'a str, &'a str)], f64);
