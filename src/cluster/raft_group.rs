@@ -125,15 +125,20 @@ impl RaftMember {
     pub(super) fn start(
         config: driver::Config,
         lease: LeaseWriter,
-        machine: (MakeMachine, Option<Preloaded>),
+        (make_machine, preloaded): (MakeMachine, Option<Preloaded>),
         seed: Option<Seed>,
         recorder: EventRecorder,
     ) -> Result<RaftMember, driver::StartError> {
         let (group, leader_changes) = (recorder.group, Arc::clone(&recorder.leader_changes));
         let notify = Box::new(move |event| recorder.record(&event));
+        let options = driver::StartOptions {
+            lease: Some(lease),
+            preloaded,
+            seed,
+        };
         Ok(RaftMember {
             group,
-            handle: driver::start_preloaded(WatchedFiles, config, lease, machine, seed, notify)?,
+            handle: driver::start(WatchedFiles, config, make_machine, options, notify)?,
             leader_changes,
         })
     }

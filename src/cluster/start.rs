@@ -82,9 +82,6 @@ pub enum StartError {
     /// A thread cannot be started.
     #[error("cannot start the cluster's threads: {0}")]
     Thread(#[source] std::io::Error),
-    /// The operating system did not supply a random number. Never returned; kept for released programs.
-    #[error("cannot get a random number from the system: {0}")]
-    Random(#[source] std::io::Error),
 }
 
 fn identify(

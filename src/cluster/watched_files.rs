@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io;
 use std::path::Path;
 
-use tcpffee_raft::store::files::{Files, OpenFile, SystemFiles};
+use tcpffee_raft::store::files::{FileLock, Files, OpenFile, SystemFiles};
 
 use crate::util::disk_watch;
 
@@ -15,7 +15,7 @@ pub(super) struct WatchedFile(File);
 
 impl Files for WatchedFiles {
     type File = WatchedFile;
-    type Lock = File;
+    type Lock = FileLock;
 
     fn create_folder(&self, path: &Path) -> io::Result<()> {
         SystemFiles.create_folder(path)
@@ -45,7 +45,7 @@ impl Files for WatchedFiles {
         disk_watch::sync(|| SystemFiles.sync_folder(folder))
     }
 
-    fn lock(&self, path: &Path) -> io::Result<Option<File>> {
+    fn lock(&self, path: &Path) -> io::Result<Option<FileLock>> {
         SystemFiles.lock(path)
     }
 
@@ -69,10 +69,6 @@ impl OpenFile for WatchedFile {
 
     fn allocate(&self, length: u64) -> io::Result<()> {
         disk_watch::write(|| self.0.allocate(length))
-    }
-
-    fn set_length(&self, length: u64) -> io::Result<()> {
-        self.0.set_length(length)
     }
 
     fn sync(&self) -> io::Result<()> {

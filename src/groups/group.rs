@@ -10,9 +10,7 @@ use super::{
     Targets, override_reason,
 };
 use crate::config::addresses::plain_name;
-use crate::config::{
-    BackupRank, GroupId, GroupSettings, OnDisabled, ProxyHeader, ServiceId, TargetAddr,
-};
+use crate::config::{BackupRank, GroupId, GroupSettings, OnDisabled, ServiceId, TargetAddr};
 use crate::net::address::Port;
 use crate::util::clock::Millis;
 
@@ -44,8 +42,6 @@ pub struct Group {
     /// How long the group's UDP sessions may be idle. With `None`, the service's `udp_timeout`
     /// applies.
     pub udp_timeout: Option<Duration>,
-    /// The PROXY protocol header to send at the start of each connection to the group's server.
-    pub send_proxy: Option<ProxyHeader>,
     /// The maximum number of simultaneous connections to the group, or `None` for no limit.
     pub max_connections: Option<u64>,
     /// Whether connections to the group's server use the client's address as their source address.
@@ -86,7 +82,6 @@ impl Group {
             on_disabled: config.on_disabled,
             drain_timeout: config.drain_timeout,
             udp_timeout: config.udp_timeout,
-            send_proxy: config.send_proxy,
             max_connections: config.max_connections,
             transparent: config.transparent,
             status_override: Arc::new(counters.lasting_order.get().into()),

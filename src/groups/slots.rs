@@ -11,10 +11,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::util::locks::Lock;
 
-/// The length of a group's queue in versions up to 0.3.0. Now only the process's `max_connections`
-/// limits a queue.
-pub const MAX_QUEUED: usize = 1024;
-
 /// A connection that needs a slot (one unit of a group's `max_connections`), and may have to wait
 /// for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -35,8 +31,6 @@ pub enum SlotResult {
     Taken,
     /// The group has reached `max_connections`, so the connection now waits in the queue.
     Queued,
-    /// This result no longer occurs, because a queue has no limit of its own.
-    QueueFull,
 }
 
 /// Enforces one group's `max_connections`. Each connection takes one of that many slots, or waits
@@ -136,13 +130,13 @@ impl Slots {
 
     /// Returns how many connections are ahead of `waiter` in the queue, or `None` if it is not
     /// queued.
+    #[cfg(test)]
     pub fn place_of(&self, waiter: Waiter) -> Option<usize> {
         let state = self.state.locked();
         Some(state.queue.range(..*state.numbers.get(&waiter)?).count())
     }
 
-    /// Returns a number that orders `waiter` among the queued connections. Unlike
-    /// [`Slots::place_of`], this takes constant time.
+    /// Returns a number that orders `waiter` among the queued connections, in constant time.
     pub(crate) fn number_of(&self, waiter: Waiter) -> Option<usize> {
         self.state.locked().numbers.get(&waiter).copied()
     }

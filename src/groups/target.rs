@@ -11,7 +11,6 @@ use super::misses::Misses;
 use super::udp::UdpHistory;
 use crate::config::{GroupId, TargetAddr, UnixPath};
 use crate::net::address::Endpoint;
-use crate::util::clock::Millis;
 
 /// One target of a group, with its resolved addresses. A `Target` never changes: when its host name
 /// resolves differently, the groups are rebuilt with a new `Target`.
@@ -208,8 +207,6 @@ pub struct TargetState {
     /// The target's address or host name as written in the portmap.
     pub configured: TargetAddr,
     failed_connects: AtomicU64,
-    /// When a connect to the target last failed, in [`Millis`], or 0 if none has failed.
-    failed_at_ms: AtomicU64,
     is_reported: AtomicBool,
     pub(super) failure: LastFailure,
     pub(crate) misses: Misses,
@@ -231,7 +228,6 @@ impl TargetState {
             group,
             configured,
             failed_connects: AtomicU64::new(0),
-            failed_at_ms: AtomicU64::new(0),
             is_reported: AtomicBool::new(false),
             failure: LastFailure::default(),
             misses: Misses::default(),
@@ -273,8 +269,7 @@ impl TargetState {
 
     /// Counts a failed connect. Returns `true` if the caller should report the target to the health
     /// checks. Returns `false` if the target is already reported and has not been checked since.
-    pub fn note_failed_connect(&self, now: Millis) -> bool {
-        self.failed_at_ms.store(now.0, Ordering::Relaxed);
+    pub fn note_failed_connect(&self) -> bool {
         self.failed_connects.fetch_add(1, Ordering::Relaxed);
         self.note_doubt()
     }
@@ -284,11 +279,6 @@ impl TargetState {
     /// like [`TargetState::note_failed_connect`].
     pub fn note_doubt(&self) -> bool {
         !self.is_reported.swap(true, Ordering::AcqRel)
-    }
-
-    /// Returns whether a connect to the target has failed after `time`.
-    pub fn has_failed_since(&self, time: Millis) -> bool {
-        self.failed_at_ms.load(Ordering::Relaxed) > time.0
     }
 
     /// Clears the "already reported" flag, so that the next failed connect is reported to the
@@ -317,10 +307,10 @@ mod tests {
     fn every_failed_connect_is_counted_but_reported_once_until_the_next_check() {
         let address = "127.0.0.1:80".parse().expect("it is an address");
         let target = TargetState::new(GroupId(1), TargetAddr::Socket(address), None);
-        assert!(target.note_failed_connect(Millis(1)));
-        assert!(!target.note_failed_connect(Millis(1)));
+        assert!(target.note_failed_connect());
+        assert!(!target.note_failed_connect());
         target.forget_report();
-        assert!(target.note_failed_connect(Millis(1)));
+        assert!(target.note_failed_connect());
         assert_eq!(target.failed_connects(), 3);
     }
 

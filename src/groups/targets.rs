@@ -101,10 +101,6 @@ pub(crate) struct Targets {
     /// The state of each target address. All listening ports that lead to the same address share
     /// one state.
     states: Mutex<HashMap<TargetAddr, Arc<TargetState>>>,
-    /// A map with a target for every port, built on demand for the public `Group::targets`, which
-    /// is kept for compatibility.
-    #[cfg(not(test))]
-    pub by_port: OnceLock<BTreeMap<Port, Target>>,
 }
 
 impl Targets {

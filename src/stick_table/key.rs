@@ -122,15 +122,6 @@ impl<'a> KeyRef<'a> {
         self.ip != KeyRef::without_address(self.slice).ip
     }
 
-    /// Returns the field `ip` for display, or `*` for a key that was created by
-    /// [`KeyRef::without_address`].
-    pub fn address(&self) -> &dyn std::fmt::Display {
-        match self.has_address() {
-            true => &self.ip,
-            false => &ANY_ADDRESS,
-        }
-    }
-
     /// Copies this borrowed key into an owned [`Key`].
     pub fn to_key(self) -> Key {
         Key {

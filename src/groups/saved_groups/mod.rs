@@ -342,18 +342,7 @@ impl SavedGroups {
         group.order.map(LastingOrder::status)
     }
 
-    /// Sets and saves a group's lasting drain or disable order (`--keep`). `None` and `Up` end the
-    /// order.
-    ///
-    /// # Errors
-    /// Fails if the file cannot be written. The new order applies anyway, but a restart would bring
-    /// back the previous order.
-    pub fn set_order(&mut self, id: GroupId, order: Option<Status>) -> io::Result<()> {
-        self.set_lasting_order(id, order, false);
-        self.file.await_saved(Duration::ZERO)
-    }
-
-    /// Sets and saves a group's lasting drain or disable order, like [`SavedGroups::set_order`].
+    /// Sets and saves a group's lasting drain or disable order (`--keep`). `None` and `Up` end it.
     /// `is_hold` is true if the order comes from a failed check with `rise = "manual"`, not from an
     /// operator.
     pub(crate) fn set_lasting_order(&mut self, id: GroupId, order: Option<Status>, is_hold: bool) {

@@ -198,7 +198,8 @@ fn an_order_stays_with_its_group_and_waits_for_a_removed_one() {
         &mut saved,
         &format!("[groups.0]\n{alder}[groups.1]\n{birch}"),
     );
-    saved.set_order(GroupId(1), Some(Status::Draining)).unwrap();
+    saved.set_lasting_order(GroupId(1), Some(Status::Draining), false);
+    saved.file.await_saved(Duration::ZERO).unwrap();
 
     adopt(&mut saved, &format!("[groups.0]\n{birch}"));
     assert_eq!(saved.order(GroupId(0)), Some(Status::Draining));

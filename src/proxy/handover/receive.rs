@@ -115,7 +115,7 @@ impl<'a> Adoption<'a> {
                 SlotResult::Taken => {}
                 // The session cannot be queued again, because the new configuration has changed or
                 // removed the group's `max_connections`. Let it connect regardless of the limit.
-                SlotResult::NotNeeded | SlotResult::QueueFull => group.slots.count_existing(),
+                SlotResult::NotNeeded => group.slots.count_existing(),
             }
             self.proxy.shared.pass_slot(waiter, &group);
         }

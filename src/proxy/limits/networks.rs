@@ -2,9 +2,11 @@
 
 use std::net::IpAddr;
 
+#[cfg(test)]
+use crate::config::IpNetwork;
+use crate::config::ServiceSettings;
 use crate::config::networks::NetworkList;
 pub use crate::config::networks::Networks;
-use crate::config::{IpNetwork, ServiceSettings};
 
 /// A service's `allow` and `deny` lists. A client is accepted if it is not in `deny`, and `allow`
 /// is empty or contains the client.
@@ -15,6 +17,7 @@ pub struct Access {
 }
 
 impl Access {
+    #[cfg(test)]
     pub fn new(allow: &[IpNetwork], deny: &[IpNetwork]) -> Access {
         Access {
             allow: allow.to_vec().into(),

@@ -197,7 +197,7 @@ impl<T: Transport> Session<T> {
         if T::IS_UDP && upstream.client.is_none() {
             target.udp.note_refusal(cx.now);
         }
-        Self::report(cx, target, target.note_failed_connect(cx.now));
+        Self::report(cx, target, target.note_failed_connect());
         if let Some(left_out) = TARGET_FAILED.admit(cx.now) {
             let why = match (endpoint, error) {
                 (Endpoint::Unix(_), Errno::TIMEDOUT) => "its backlog is full".to_owned(),

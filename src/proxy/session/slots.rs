@@ -65,7 +65,6 @@ impl<T: Transport> Session<T> {
                 self.wait_for_slot(cx, since, deadline)?;
                 Ok(false)
             }
-            SlotResult::QueueFull => Err(self.refuse(cx, End::QueueFull)),
         }
     }
 

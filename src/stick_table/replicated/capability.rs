@@ -16,7 +16,6 @@
 //! | Encode the field in commands, as a new kind of `SetConfig`, and in snapshots. | `codec.rs`, `codec/values.rs`, `snapshot/format.rs` |
 //! | Compute the majority's value, and publish it. | `state/agreement.rs`, `agreed.rs` |
 //! | Log a difference between this node's value and the agreed one. | `src/cluster/differences.rs` |
-//! | Keep the field out of the released types. | `src/released/command.rs`, `src/released/replicated.rs` |
 //! | Give the field values in tests. | `exercise/generate.rs`, `codec/tests.rs`, `state/tests/agreement.rs`, `state/tests/fixtures.rs`, `state/tests/random.rs` |
 
 /// A feature of the replicated stick table that nodes of older releases do not have.

@@ -158,11 +158,12 @@ impl Table {
     /// Applies new settings. The new `expiration` also applies to existing sticks, counted from
     /// their last activity. Lowering `max_entries` does not remove the surplus sticks, except those
     /// of UDP clients that no server has answered.
+    #[cfg(test)]
     pub fn apply(&self, settings: Settings) {
         self.configure(settings, Expirations::all(in_ms(settings.expiration)));
     }
 
-    /// Works like [`Table::apply`], but with a separate `expiration` for each service.
+    /// Applies new settings, with a separate `expiration` for each service.
     pub(crate) fn configure(&self, settings: Settings, expirations: Expirations) {
         let mut current = self.settings.locked();
         for cell in &self.shards {

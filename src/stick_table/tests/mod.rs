@@ -9,5 +9,6 @@ mod candidates;
 mod life;
 mod many_groups;
 mod model;
+mod stored_keys; // the stored form of keys without an address
 mod threads;
 mod unanswered;

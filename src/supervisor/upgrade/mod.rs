@@ -44,6 +44,9 @@ mod parents; // detects a parent process that would not tolerate an upgrade
 mod program; // starts the installed executable as the new process
 mod reserve; // reserves threads and descriptors before the new process takes over
 
+#[cfg(test)]
+mod format_tests; // reads the recorded messages of released versions
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;

@@ -56,7 +56,7 @@ fn run() -> Result<(), String> {
         SystemFiles,
         config,
         Box::new(move || machine.new_machine()),
-        None,
+        driver::StartOptions::default(),
         Box::new(|event| log::info!("{event:?}")),
     )
     .map_err(|error| error.to_string())?;

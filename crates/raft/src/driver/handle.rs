@@ -13,9 +13,9 @@ use super::node::Node;
 use super::queue::QueueSender;
 use super::status::Status;
 use crate::bootstrap::{FormCluster, FormRequest, FormResult};
-use crate::core::{Change, ChangeError, TransferError};
+use crate::core::TransferError;
 use crate::entry::Payload;
-use crate::ids::{Index, NodeId, NodeTime, Position};
+use crate::ids::{Index, NodeId, NodeTime};
 use crate::lease::LeaseReader;
 use crate::membership::Statement;
 use crate::proposals::{ProposalError, ReplyCallback};
@@ -81,7 +81,6 @@ pub(super) enum Request {
     SetSecrets(Secrets),
     SetStatement(Statement),
     TransferLeadership(NodeId, Sender<Result<(), TransferError>>),
-    ChangeMembership(Change, Sender<Result<Position, ChangeError>>),
     Fence(Index, Sender<bool>),
     FormCluster(FormRequest, Sender<FormResult>),
     StepDown(Sender<bool>),
@@ -153,9 +152,7 @@ impl Handle {
         self.with_status(Status::clone)
     }
 
-    /// Calls `look` with the status, without copying it. `look` must not block. This method is not
-    /// a stable interface.
-    #[doc(hidden)]
+    /// Calls `look` with the status, without copying it. `look` must not block.
     pub fn with_status<T>(&self, look: impl FnOnce(&Status) -> T) -> T {
         let status = crate::unpoisoned(self.shared.status.lock());
         look(
@@ -228,15 +225,6 @@ impl Handle {
         self.send_and_wait(Request::StepDown).unwrap_or(false)
     }
 
-    /// Changes the cluster's membership. The change takes effect immediately, but is final only
-    /// once the entry at the returned position is committed.
-    ///
-    /// # Errors
-    /// Fails if the change is invalid or currently unsafe, or if the node does not reply.
-    pub fn change_membership(&self, change: Change) -> Result<Position, RequestError<ChangeError>> {
-        Ok(self.request(|reply| Request::ChangeMembership(change, reply))??)
-    }
-
     /// Returns `true` if this node is the leader and no node can still serve reads from a state
     /// that lacks the entry at `index`. Must not be called on the node's own thread, because it
     /// waits for that thread.
@@ -253,8 +241,7 @@ impl Handle {
     }
 
     /// Returns the source IP address of the connection that `peer` has opened to this node, or
-    /// `None` if there is no such connection. This method is not a stable interface.
-    #[doc(hidden)]
+    /// `None` if there is no such connection.
     pub fn source_of(&self, peer: NodeId) -> Option<IpAddr> {
         self.send_and_wait(|reply| Request::SourceOf(peer, reply))
             .ok()?
@@ -358,9 +345,6 @@ impl<F: Files> Node<F> {
             }
             Request::TransferLeadership(to, reply) => {
                 let _ = reply.send(core.transfer_leadership(to));
-            }
-            Request::ChangeMembership(change, reply) => {
-                let _ = reply.send(core.change_membership(change));
             }
             Request::Fence(index, reply) => {
                 let _ = reply.send(core.fence(index));

@@ -60,7 +60,7 @@ pub use config::{
     StartError,
 };
 pub use handle::{Handle, RequestError};
-pub use node::{start, start_preloaded, start_with_lease};
+pub use node::{StartOptions, start};
 pub use peers::Conflict;
 pub use preload::Preloaded;
 pub use status::{Counters, Status, Trouble};

@@ -131,9 +131,21 @@ enum Stopping {
     Now,
 }
 
+/// The optional inputs of [`start`].
+#[derive(Default)]
+pub struct StartOptions {
+    /// The writer through which the node publishes its lease for local reads. A caller that supplies
+    /// the writer can create lease readers before the node starts.
+    pub lease: Option<LeaseWriter>,
+    /// A state machine that was loaded in advance. If the store's log does not continue from that
+    /// state, a new state machine is created and restored instead.
+    pub preloaded: Option<Preloaded>,
+    /// The node's state from standalone mode, which a new cluster may start with.
+    pub seed: Option<Seed>,
+}
+
 /// Starts a node: opens its store, restores its state machine, listens for peers, and spawns its
-/// threads. `seed` is the node's stick table from standalone mode, which a new cluster may start
-/// with.
+/// threads.
 ///
 /// # Errors
 /// Fails if the store or its snapshot cannot be used, if a listen address is not available, or for
@@ -141,44 +153,16 @@ enum Stopping {
 pub fn start<F: Files>(
     files: F,
     config: Config,
-    make_machine: MakeMachine,
-    seed: Option<Seed>,
+    mut make_machine: MakeMachine,
+    options: StartOptions,
     notify: Notify,
 ) -> Result<Handle, StartError> {
-    let lease = LeaseWriter::new(config.settings.hit_lease_ms);
-    start_with_lease(files, config, lease, make_machine, seed, notify)
-}
-
-/// Starts a node like [`start`], but publishes the node's lease for local reads through the
-/// caller's `lease`. The caller can therefore create lease readers before the node starts.
-///
-/// # Errors
-/// Fails in the same cases as [`start`].
-pub fn start_with_lease<F: Files>(
-    files: F,
-    config: Config,
-    lease: LeaseWriter,
-    make_machine: MakeMachine,
-    seed: Option<Seed>,
-    notify: Notify,
-) -> Result<Handle, StartError> {
-    start_preloaded(files, config, lease, (make_machine, None), seed, notify)
-}
-
-/// Starts a node like [`start_with_lease`], but can reuse a state machine that was loaded in
-/// advance. If the store's log does not continue from the preloaded state, a new state machine is
-/// created and restored instead.
-///
-/// # Errors
-/// Fails in the same cases as [`start`].
-pub fn start_preloaded<F: Files>(
-    files: F,
-    config: Config,
-    lease: LeaseWriter,
-    (mut make_machine, preloaded): (MakeMachine, Option<Preloaded>),
-    seed: Option<Seed>,
-    notify: Notify,
-) -> Result<Handle, StartError> {
+    let StartOptions {
+        lease,
+        preloaded,
+        seed,
+    } = options;
+    let lease = lease.unwrap_or_else(|| LeaseWriter::new(config.settings.hit_lease_ms));
     config.check_sizes()?;
     let poll = Poll::new().map_err(config.system_error("create an event queue"))?;
     let waker = Waker::new(poll.registry(), WAKER);

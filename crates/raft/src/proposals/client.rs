@@ -213,12 +213,6 @@ impl Client {
         self.waiting_bytes = 0;
     }
 
-    /// Returns the number of commands that were sent and have no answer yet.
-    pub fn unanswered(&self) -> usize {
-        let is_unanswered = |numbered: &&Numbered| numbered.callback.is_some();
-        self.numbered.iter().filter(is_unanswered).count()
-    }
-
     /// Returns the number of queued commands that have not been sent yet.
     pub fn waiting(&self) -> usize {
         self.waiting.len()

@@ -53,8 +53,6 @@ pub trait OpenFile: Send + Sync + 'static {
     /// Reserves disk space for the first `length` bytes of the file. If the file grows, the new
     /// bytes are zeros.
     fn allocate(&self, length: u64) -> io::Result<()>;
-    /// Truncates or extends the file to `length` bytes.
-    fn set_length(&self, length: u64) -> io::Result<()>;
     /// Waits until the file's content and length are on disk (`fdatasync`).
     fn sync(&self) -> io::Result<()>;
     /// Returns `true` if the file belongs to a dry run that discards all writes. Recovery then
@@ -68,9 +66,22 @@ pub trait OpenFile: Send + Sync + 'static {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SystemFiles;
 
+/// An exclusive lock on a real file. Dropping this value releases the lock at once.
+#[derive(Debug)]
+pub struct FileLock(pub(super) File);
+
+impl Drop for FileLock {
+    /// Unlocks the file explicitly, because closing it is not enough. A child process that another
+    /// thread is starting has a copy of every descriptor until it calls exec(2), and that copy would
+    /// keep the lock.
+    fn drop(&mut self) {
+        let _ = flock(&self.0, FlockOperation::Unlock);
+    }
+}
+
 impl Files for SystemFiles {
     type File = File;
-    type Lock = File;
+    type Lock = FileLock;
 
     fn create_folder(&self, path: &Path) -> io::Result<()> {
         if path.as_os_str().is_empty() || path.is_dir() {
@@ -124,7 +135,7 @@ impl Files for SystemFiles {
         File::open(folder)?.sync_all()
     }
 
-    fn lock(&self, path: &Path) -> io::Result<Option<File>> {
+    fn lock(&self, path: &Path) -> io::Result<Option<FileLock>> {
         let file = OpenOptions::new()
             .write(true)
             .create(true)
@@ -132,7 +143,7 @@ impl Files for SystemFiles {
             .mode(0o600)
             .open(path)?;
         match flock(&file, FlockOperation::NonBlockingLockExclusive) {
-            Ok(()) => Ok(Some(file)),
+            Ok(()) => Ok(Some(FileLock(file))),
             Err(Errno::WOULDBLOCK) => Ok(None),
             Err(error) => Err(error.into()),
         }
@@ -171,10 +182,6 @@ impl OpenFile for File {
             Err(error) => Err(error.into()),
             Ok(()) => Ok(()),
         }
-    }
-
-    fn set_length(&self, length: u64) -> io::Result<()> {
-        self.set_len(length)
     }
 
     fn sync(&self) -> io::Result<()> {

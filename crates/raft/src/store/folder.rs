@@ -1,11 +1,7 @@
 //! File operations on the locked folder of an open store.
 
-use std::any::Any;
-use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-
-use rustix::fs::{FlockOperation, flock};
 
 use super::error::StoreError;
 use super::files::Files;
@@ -18,21 +14,7 @@ pub(super) struct StoreFolder<F: Files> {
     pub(super) path: PathBuf,
     pub(super) owner: Owner,
     /// The lock on the folder, which is released when the last clone is dropped.
-    pub(super) lock: Arc<FolderLock<F>>,
-}
-
-/// The exclusive lock on a store's folder. Dropping this value releases the lock at once.
-pub(super) struct FolderLock<F: Files>(pub(super) F::Lock);
-
-impl<F: Files> Drop for FolderLock<F> {
-    /// Unlocks a real file explicitly, because closing it is not enough. A child process that
-    /// another thread is starting has a copy of every descriptor until it calls exec(2), and that
-    /// copy would keep the lock.
-    fn drop(&mut self) {
-        if let Some(file) = <dyn Any>::downcast_ref::<File>(&self.0) {
-            let _ = flock(file, FlockOperation::Unlock);
-        }
-    }
+    pub(super) lock: Arc<F::Lock>,
 }
 
 impl<F: Files> Clone for StoreFolder<F> {

@@ -125,10 +125,6 @@ impl OpenFile for DryFile {
         Ok(())
     }
 
-    fn set_length(&self, _: u64) -> io::Result<()> {
-        Ok(())
-    }
-
     fn sync(&self) -> io::Result<()> {
         Ok(())
     }

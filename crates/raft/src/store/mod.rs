@@ -61,7 +61,7 @@ use std::sync::Arc;
 use crate::durable::{Identity, Recovered, Write, WriteId};
 use crate::ids::{NodeId, StoreId};
 use files::Files;
-use folder::{FolderLock, StoreFolder};
+use folder::StoreFolder;
 use header::Owner;
 
 pub use error::{Damage, StoreError};
@@ -242,7 +242,7 @@ fn store_path(folder: &Path) -> PathBuf {
     folder.join("store")
 }
 
-fn lock<F: Files>(files: &F, folder: &Path) -> Result<FolderLock<F>, StoreError> {
+fn lock<F: Files>(files: &F, folder: &Path) -> Result<F::Lock, StoreError> {
     files
         .create_folder(folder)
         .map_err(StoreError::io("create the folder", folder))?;
@@ -250,7 +250,6 @@ fn lock<F: Files>(files: &F, folder: &Path) -> Result<FolderLock<F>, StoreError>
     files
         .lock(&path)
         .map_err(StoreError::io("lock", &path))?
-        .map(FolderLock)
         .ok_or_else(|| StoreError::Locked {
             folder: folder.to_owned(),
         })

@@ -9,7 +9,6 @@
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::TcpStream;
-use std::sync::Mutex;
 
 use super::Transport;
 use crate::wire::error::ProtocolError;
@@ -25,9 +24,8 @@ const READ_BYTES: usize = 256 * 1024;
 /// the secrets are meant for [`SideStream::accept`]. The callback itself must not block.
 pub type SideStreamHandler = Box<dyn FnMut(TcpStream, Secrets) + Send>;
 
-/// Holds the handler for incoming side streams. The mutex is never locked: it only keeps
-/// [`Transport`] `Sync`, although the handler need not be `Sync`.
-pub(super) struct Acceptor(Mutex<SideStreamHandler>);
+/// The handler for incoming side streams, in a type that implements `Debug`.
+pub(super) struct Acceptor(SideStreamHandler);
 
 impl std::fmt::Debug for Acceptor {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -142,7 +140,7 @@ impl Write for SideStream {
 
 impl Transport {
     pub(crate) fn accept_side_streams(&mut self, handler: SideStreamHandler) {
-        self.side_streams = Some(Acceptor(Mutex::new(handler)));
+        self.side_streams = Some(Acceptor(handler));
     }
 
     /// Passes the first `length` bytes of the read buffer to the protocol of the connection with
@@ -171,7 +169,6 @@ impl Transport {
         } else if let Some(mut connection) = self.connections.remove(slot) {
             // Ignore an error: deregistering fails only if the socket is not registered.
             let _ = self.registry.deregister(&mut connection.stream);
-            let handler = crate::unpoisoned(handler.get_mut());
             handler(connection.stream.into(), self.local.secrets.clone());
         }
         Ok(())

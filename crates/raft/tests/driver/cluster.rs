@@ -143,7 +143,11 @@ impl Cluster {
         let (register, events) = (node.register.clone(), Arc::clone(&node.events));
         let make_machine = Box::new(move || register.new_machine());
         let notify = Box::new(move |event| events.lock().expect("no panic").push(event));
-        let handle = driver::start(disk, config, make_machine, seed, notify);
+        let options = driver::StartOptions {
+            seed,
+            ..Default::default()
+        };
+        let handle = driver::start(disk, config, make_machine, options, notify);
         node.handle = Some(handle.expect("the node starts"));
     }
 

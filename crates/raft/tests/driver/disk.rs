@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use tcpffee_raft::store::files::{Files, OpenFile, SystemFiles};
+use tcpffee_raft::store::files::{FileLock, Files, OpenFile, SystemFiles};
 
 /// A fault that can be switched on and off.
 #[derive(Default)]
@@ -90,7 +90,7 @@ pub struct DiskFile {
 
 impl Files for Disk {
     type File = DiskFile;
-    type Lock = File;
+    type Lock = FileLock;
 
     fn create_folder(&self, path: &Path) -> io::Result<()> {
         SystemFiles.create_folder(path)
@@ -137,7 +137,7 @@ impl Files for Disk {
         SystemFiles.sync_folder(folder)
     }
 
-    fn lock(&self, path: &Path) -> io::Result<Option<File>> {
+    fn lock(&self, path: &Path) -> io::Result<Option<FileLock>> {
         SystemFiles.lock(path)
     }
 
@@ -165,10 +165,6 @@ impl OpenFile for DiskFile {
 
     fn allocate(&self, length: u64) -> io::Result<()> {
         self.file.allocate(length)
-    }
-
-    fn set_length(&self, length: u64) -> io::Result<()> {
-        self.file.set_length(length)
     }
 
     fn sync(&self) -> io::Result<()> {

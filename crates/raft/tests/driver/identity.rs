@@ -279,7 +279,13 @@ fn sizes_beyond_a_frame_are_refused_at_the_start() {
         change(&mut config.settings);
         let register = cluster.nodes[0].register.clone();
         let make = Box::new(move || register.new_machine());
-        let started = driver::start(SystemFiles, config, make, None, Box::new(|_| {}));
+        let started = driver::start(
+            SystemFiles,
+            config,
+            make,
+            driver::StartOptions::default(),
+            Box::new(|_| {}),
+        );
         let refused = matches!(started, Err(StartError::TooLarge { name, .. }) if name == expected);
         assert!(refused, "{expected}");
     }

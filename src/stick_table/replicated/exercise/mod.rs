@@ -20,9 +20,11 @@ use generate::Generator;
 use replicas::Node;
 
 /// The maximum number of stick tables that one check keeps in memory at the same time.
+#[allow(dead_code, reason = "only the fuzz targets read it")]
 pub const STATES: usize = 4;
 
 /// The memory that a table allocates once each of its shards has one stick: one page per shard.
+#[allow(dead_code, reason = "only the fuzz targets read it")]
 pub const FIRST_PAGES_BYTES: usize = SHARDS * FIRST_PAGE_BYTES;
 
 /// The size of one page of sticks. A page is allocated in full for its first stick.

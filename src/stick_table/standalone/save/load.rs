@@ -27,6 +27,10 @@ pub(crate) struct Restored {
     /// time it had left, minus the downtime. Otherwise each stick gets a full expiration.
     pub clean: bool,
     /// The messages that were logged while the files were read.
+    #[cfg_attr(
+        not(test),
+        expect(dead_code, reason = "only tests read the messages again")
+    )]
     pub notes: Vec<String>,
 }
 

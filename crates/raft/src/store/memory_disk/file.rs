@@ -72,14 +72,6 @@ impl OpenFile for MemoryFile {
         })
     }
 
-    fn set_length(&self, length: u64) -> io::Result<()> {
-        self.with(Needs::Nothing, |file, counted, _| {
-            counted?;
-            file.change(Change::Length(length));
-            Ok(())
-        })
-    }
-
     fn sync(&self) -> io::Result<()> {
         self.with(Needs::Nothing, |file, counted, skip| {
             match &counted {

@@ -1,0 +1,51 @@
+//! This version reads the messages that released versions send. `tests/upgrade/format.rs` records them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde_json::Value;
+
+use super::{FromNew, FromOld};
+use crate::config::{Balance, StickTableFull};
+use crate::groups::GroupRegistry;
+use crate::stick_table::{Key, Settings, Table, TableCopy};
+use crate::util::clock::Millis;
+
+/// Whether `read` has every value of `sent`. It may have further fields.
+fn has_all(read: &Value, sent: &Value) -> bool {
+    match (read, sent) {
+        (_, Value::Object(sent)) => sent.iter().all(|(name, it)| has_all(&read[name], it)),
+        (Value::Array(read), Value::Array(sent)) => {
+            read.len() == sent.len() && read.iter().zip(sent).all(|(a, b)| has_all(a, b))
+        }
+        _ => read == sent,
+    }
+}
+
+#[test]
+fn every_value_of_format_1_is_read() {
+    let mut copy = TableCopy::default();
+    for line in include_str!("../../../tests/released/upgrade-1.jsonl").lines() {
+        let (sent, bytes): (Value, Vec<u8>) = serde_json::from_str(line).unwrap();
+        let read = match serde_json::from_value::<FromNew>(sent.clone()) {
+            Ok(message) => serde_json::to_value(message),
+            Err(_) => {
+                serde_json::from_value::<FromOld>(sent.clone()).and_then(serde_json::to_value)
+            }
+        };
+        assert!(has_all(&read.unwrap(), &sent), "{sent}");
+        if sent == "Sticks" || sent.get("Sticks").is_some() {
+            copy.read(&bytes).unwrap();
+        }
+    }
+    let settings = Settings {
+        expiration: Duration::from_secs(60),
+        max_entries: 9,
+        full: StickTableFull::Evict,
+        balance: Balance::LeastSticks,
+    };
+    let table = Table::new(settings, Arc::new(GroupRegistry::new(1)));
+    table.apply_copy(copy);
+    let entry = table.remove_stick(Key::parse("192.0.2.7/7").unwrap().as_ref(), Millis(0));
+    assert_eq!(entry.unwrap().group.0, 3);
+}
