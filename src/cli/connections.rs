@@ -2,15 +2,14 @@
 
 use std::process::ExitCode;
 
-use serde_json::Value;
-
 use super::Exit;
 use super::client::RunningProcess;
-use super::output::{Table, bytes, duration, left, right};
-use super::pages::{List, cell, group_cell};
-use crate::config::StateDir;
+use super::output::{Table, bytes, duration, escaped, left, right};
+use super::pages::{List, group_handle};
+use crate::config::{GroupId, StateDir};
 use crate::control::ConnectionsFilter;
 use crate::control::command::Command;
+use crate::stats::api::connections::Connection;
 
 /// Prints the open connections that match `filter`, as a table or as JSON lines.
 pub fn connections(state: &StateDir, filter: &ConnectionsFilter, json: bool) -> ExitCode {
@@ -32,16 +31,27 @@ pub fn connections(state: &StateDir, filter: &ConnectionsFilter, json: bool) -> 
     printed.map_or_else(|failure| failure.print(), |()| Exit::Done.into())
 }
 
-fn row(entry: &Value) -> Vec<String> {
-    let number = |name: &str| entry[name].as_f64().unwrap_or_default();
+fn row(connection: &Connection) -> Vec<String> {
     vec![
-        cell(&entry["client"]),
-        cell(&entry["key"]),
-        format!("{}/{}", entry["port"], cell(&entry["protocol"])),
-        group_cell(entry),
-        duration(number("age_seconds")),
-        duration(number("idle_seconds")),
-        bytes(number("bytes_in")),
-        bytes(number("bytes_out")),
+        escaped(&connection.client),
+        escaped(&connection.key),
+        format!("{}/{}", connection.port, escaped(&connection.protocol)),
+        group_cell(connection),
+        duration(connection.age_seconds),
+        duration(connection.idle_seconds),
+        bytes(connection.bytes_in as f64),
+        bytes(connection.bytes_out as f64),
     ]
+}
+
+/// Formats the connection's group: `1 (birch)`, or `mail/birch` if the configuration file gives the
+/// group no number.
+fn group_cell(connection: &Connection) -> String {
+    match (connection.group, connection.group_name.as_deref()) {
+        (None, _) => "-".to_owned(),
+        (Some(id), Some(name)) if !GroupId(id).may_be_derived() => {
+            format!("{id} ({})", escaped(name))
+        }
+        (Some(id), name) => group_handle(id, connection.service.as_deref(), name),
+    }
 }

@@ -2,14 +2,18 @@
 
 use std::process::ExitCode;
 
-use serde_json::Value;
+use serde::Deserialize;
 
 use super::Exit;
-use super::client::RunningProcess;
-use super::output::{bytes, duration, print};
-use super::pages::cell;
+use super::client::{Failure, RunningProcess};
+use super::output::{bytes, duration, escaped, print};
 use crate::config::StateDir;
 use crate::control::command::{Command, ExplainQuery};
+use crate::stats::api::connections::Connection;
+use crate::stats::api::explain::history::FormerGroup;
+use crate::stats::api::explain::{Explanation, Outcome, ServiceExplanation};
+use crate::stats::api::failures;
+use crate::stats::api::stick_table::Stick;
 
 /// The maximum number of services for which `explain` always prints all details. If there are more
 /// services, `explain` prints only a title line for each unremarkable service: one that would serve
@@ -22,77 +26,61 @@ pub(super) fn explain(state: &StateDir, query: ExplainQuery, json: bool) -> Exit
         Ok(response) => response.data.unwrap_or_default(),
         Err(failure) => return failure.print(),
     };
-    print(&if json {
-        answer.to_string()
-    } else {
-        process.with_options(&text(&answer))
-    });
+    match Explanation::deserialize(&answer) {
+        _ if json => print(&answer.to_string()),
+        Ok(explanation) => print(&process.with_options(&text(&explanation))),
+        Err(error) => return Failure::bad_response("explain", &error).print(),
+    }
     Exit::Done.into()
 }
 
-fn list<'v>(value: &'v Value, name: &str) -> &'v [Value] {
-    value[name].as_array().map_or(&[], Vec::as_slice)
-}
-
-fn number(value: &Value, name: &str) -> f64 {
-    value[name].as_f64().unwrap_or_default()
-}
-
-fn text(answer: &Value) -> String {
-    let (services, mut lines) = (list(answer, "services"), Vec::new());
+fn text(explanation: &Explanation) -> String {
+    let (services, mut lines) = (&explanation.services, Vec::new());
     for service in services {
-        lines.push(title(&answer["client"], service));
-        let is_unused = ["sticks", "connections", "failures", "history"]
-            .iter()
-            .all(|it| list(service, it).is_empty());
-        if services.len() <= FEW_SERVICES || !is_unused || service["outcome"] != "served" {
+        lines.push(title(&explanation.client, service));
+        let is_unused = service.sticks.is_empty()
+            && service.connections.is_empty()
+            && service.failures.is_empty()
+            && service.history.is_empty();
+        if services.len() <= FEW_SERVICES || !is_unused || service.outcome != Outcome::Served {
             lines.extend(details(service));
             lines.push(String::new());
         }
     }
-    lines.extend(
-        list(answer, "notes")
-            .iter()
-            .map(|it| format!("note: {}", cell(it))),
-    );
+    lines.extend(explanation.notes.iter().map(|it| format!("note: {it}")));
+    let lines = Vec::from_iter(lines.iter().map(|it| escaped(it)));
     lines.join("\n").trim_end().to_owned()
 }
 
-fn title(client: &Value, service: &Value) -> String {
-    let outcome = match service["outcome"].as_str() {
-        Some("served") => "would be served",
-        Some("waits") => "would have to wait",
-        Some("refused") => "would be refused",
-        _ => "may fail",
+fn title(client: &str, service: &ServiceExplanation) -> String {
+    let outcome = match service.outcome {
+        Outcome::Served => "would be served",
+        Outcome::Waits => "would have to wait",
+        Outcome::Doubtful => "may fail",
+        Outcome::Refused => "would be refused",
     };
-    let name = service["service"]
-        .as_str()
+    let name = service
+        .service
+        .as_ref()
         .map(|name| format!(" of service {name}"));
     format!(
-        "{} {outcome} on port {}{}",
-        cell(client),
-        cell(&service["ports"]),
+        "{client} {outcome} on port {}{}",
+        service.ports,
         name.unwrap_or_default()
     )
 }
 
-fn details(service: &Value) -> Vec<String> {
-    let rows =
-        |name, row: fn(&Value) -> String| Vec::from_iter(list(service, name).iter().map(row));
-    let mut open = rows("connections", connection);
-    open.extend(
-        service["connections_left_out"]
-            .as_u64()
-            .filter(|&it| it > 0)
-            .map(|it| format!("and {it} more")),
-    );
+fn details(service: &ServiceExplanation) -> Vec<String> {
+    let mut open = Vec::from_iter(service.connections.iter().map(connection));
+    let left_out = service.connections_left_out;
+    open.extend((left_out > 0).then(|| format!("and {left_out} more")));
     let parts = [
-        ("now", rows("now", cell)),
-        ("stick", rows("sticks", stick)),
-        ("before", rows("history", former_group)),
+        ("now", service.now.clone()),
+        ("stick", service.sticks.iter().map(stick).collect()),
+        ("before", service.history.iter().map(former_group).collect()),
         ("open", open),
-        ("failed", rows("failures", failure)),
-        ("advice", rows("advice", cell)),
+        ("failed", service.failures.iter().map(failure).collect()),
+        ("advice", service.advice.clone()),
     ];
     let labelled = |(mut label, rows): (&'static str, Vec<String>)| {
         rows.into_iter()
@@ -101,65 +89,57 @@ fn details(service: &Value) -> Vec<String> {
     parts.into_iter().flat_map(labelled).collect()
 }
 
-fn stick(stick: &Value) -> String {
-    let left = stick["expires_in_seconds"]
-        .as_f64()
-        .map(|it| format!("expires in {}", duration(it.ceil())));
-    format!(
-        "{} {}",
-        cell(&stick["key"]),
-        left.as_deref().unwrap_or("is held")
-    )
+fn stick(stick: &Stick) -> String {
+    match stick.expires_in_seconds {
+        Some(seconds) => format!("{} expires in {}", stick.key, duration(seconds.ceil())),
+        None => format!("{} is held", stick.key),
+    }
 }
 
 /// Formats the route of a session as client, listening port and target:
 /// `192.0.2.7:51000 -> 5280/tcp -> 10.0.0.11:5280`.
-fn route(session: &Value) -> String {
-    let target = session["target"]
-        .as_str()
-        .map(|_| format!(" -> {}", cell(&session["target"])));
+fn route(client: &str, port: u16, protocol: &str, target: Option<&str>) -> String {
+    let target = target.map(|it| format!(" -> {it}"));
     format!(
-        "{} -> {}/{}{}",
-        cell(&session["client"]),
-        session["port"],
-        cell(&session["protocol"]),
+        "{client} -> {port}/{protocol}{}",
         target.unwrap_or_default()
     )
 }
 
-fn connection(open: &Value) -> String {
-    let [sent, received] = ["bytes_in", "bytes_out"].map(|it| bytes(number(open, it)));
-    let traffic = if open["target"].is_null() {
+fn connection(open: &Connection) -> String {
+    let [sent, received] = [open.bytes_in, open.bytes_out].map(|it| bytes(it as f64));
+    let traffic = if open.target.is_none() {
         "no server yet".to_owned()
     } else {
         format!("{sent} in, {received} out")
     };
-    format!(
-        "for {}, {}: {traffic}",
-        duration(number(open, "age_seconds")),
-        route(open)
-    )
+    let route = route(
+        &open.client,
+        open.port,
+        &open.protocol,
+        open.target.as_deref(),
+    );
+    format!("for {}, {route}: {traffic}", duration(open.age_seconds))
 }
 
-fn failure(failed: &Value) -> String {
-    let times = failed["count"]
-        .as_u64()
-        .filter(|&it| it > 1)
-        .map(|it| format!(" ({it} times)"));
-    let ago = duration(number(failed, "ago_seconds"));
-    format!(
-        "{ago} ago{}, {}: {}",
-        times.unwrap_or_default(),
-        route(failed),
-        cell(&failed["cause"])
-    )
+fn failure(failed: &failures::Failure) -> String {
+    let times = (failed.count > 1).then(|| format!(" ({} times)", failed.count));
+    let route = route(
+        &failed.client,
+        failed.port,
+        &failed.protocol,
+        failed.target.as_deref(),
+    );
+    let (ago, times) = (duration(failed.ago_seconds), times.unwrap_or_default());
+    format!("{ago} ago{times}, {route}: {}", failed.cause)
 }
 
-fn former_group(left: &Value) -> String {
-    let [key, group, cause] = ["key", "group", "cause"].map(|it| cell(&left[it]));
-    let who = if key.contains('/') { &key } else { "it" };
-    format!(
-        "{} ago {who} left {group}: {cause}",
-        duration(number(left, "ago_seconds"))
-    )
+fn former_group(left: &FormerGroup) -> String {
+    let who = if left.key.contains('/') {
+        &left.key
+    } else {
+        "it"
+    };
+    let ago = duration(left.ago_seconds);
+    format!("{ago} ago {who} left {}: {}", left.group, left.cause)
 }

@@ -2,6 +2,7 @@
 //! holds the whole list in memory.
 
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::client::{Failure, RunningProcess};
@@ -16,30 +17,35 @@ struct Page {
 }
 
 /// Describes how to fetch, filter and print a paged list of sticks or connections.
-pub(super) struct List<'a> {
+pub(super) struct List<'a, T> {
     /// Builds the command that fetches the page after the given cursor, or the first page for
     /// `None`.
     pub command: &'a dyn Fn(Option<String>) -> Command,
-    pub is_wanted: &'a dyn Fn(&Value) -> bool,
+    pub is_wanted: &'a dyn Fn(&T) -> bool,
     pub limit: Option<u64>,
     /// The table that formats the entries, or `None` to print JSON lines.
     pub table: Option<Table>,
-    pub row: fn(&Value) -> Vec<String>,
+    pub row: fn(&T) -> Vec<String>,
 }
 
-impl List<'_> {
+impl<T: DeserializeOwned> List<'_, T> {
     pub fn print(mut self, process: &RunningProcess) -> Result<(), Failure> {
         let (mut left, mut after) = (self.limit.unwrap_or(u64::MAX), None);
         loop {
             let command = (self.command)(after);
             let name = command.to_string();
-            let mut page: Page = process.ask(command)?;
-            page.entries.retain(self.is_wanted);
+            let page: Page = process.ask(command)?;
+            let mut entries = Vec::new();
+            for json in page.entries {
+                let entry =
+                    T::deserialize(&json).map_err(|it| Failure::bad_response(&name, &it))?;
+                entries.extend((self.is_wanted)(&entry).then_some((entry, json)));
+            }
             let max = usize::try_from(left).unwrap_or(usize::MAX);
-            let is_cut = page.entries.len() > max;
-            page.entries.truncate(max);
-            left -= page.entries.len() as u64;
-            if try_print(&self.text(&page.entries)).is_err() {
+            let is_cut = entries.len() > max;
+            entries.truncate(max);
+            left -= entries.len() as u64;
+            if try_print(&self.text(&entries)).is_err() {
                 return Ok(()); // the reader of standard output has gone, as with `| head`
             }
             if is_cut || (left == 0 && page.next.is_some()) {
@@ -53,11 +59,15 @@ impl List<'_> {
         }
     }
 
-    fn text(&mut self, entries: &[Value]) -> String {
+    /// Formats a page. JSON is printed as the running process has sent it.
+    fn text(&mut self, entries: &[(T, Value)]) -> String {
         let Some(table) = &mut self.table else {
-            return entries.iter().map(|entry| format!("{entry}\n")).collect();
+            return entries
+                .iter()
+                .map(|(_, json)| format!("{json}\n"))
+                .collect();
         };
-        let rows: Vec<Vec<String>> = entries.iter().map(self.row).collect();
+        let rows: Vec<Vec<String>> = entries.iter().map(|(entry, _)| (self.row)(entry)).collect();
         table
             .lines(&rows)
             .into_iter()
@@ -66,39 +76,13 @@ impl List<'_> {
     }
 }
 
-/// Formats a JSON value as a table cell. Strings are escaped, and null becomes `-`.
-pub(super) fn cell(value: &Value) -> String {
-    match value {
-        Value::String(text) => escaped(text),
-        Value::Null => "-".to_owned(),
-        other => other.to_string(),
+/// Returns the group of a stick or connection as one word that commands accept: its number, or else
+/// its name such as `mail/birch`.
+pub(super) fn group_handle(id: u32, service: Option<&str>, name: Option<&str>) -> String {
+    match (service, name) {
+        _ if !GroupId(id).may_be_derived() => id.to_string(),
+        (_, None) => "(removed)".to_owned(),
+        (None, Some(name)) => escaped(name),
+        (Some(service), Some(name)) => escaped(&format!("{service}/{name}")),
     }
-}
-
-/// Formats the group of a stick or connection entry: `1 (birch)`, or `mail/birch` if the
-/// configuration file gives the group no number.
-pub(super) fn group_cell(entry: &Value) -> String {
-    let (id, name) = (&entry["group"], &entry["group_name"]);
-    if name.is_null() || has_derived_id(entry) {
-        group_handle(entry)
-    } else {
-        format!("{id} ({})", cell(name))
-    }
-}
-
-/// Returns the group of a stick or connection entry as one word that commands accept: its number,
-/// or else its name such as `mail/birch`.
-pub(super) fn group_handle(entry: &Value) -> String {
-    match (&entry["service"], &entry["group_name"]) {
-        _ if !has_derived_id(entry) => cell(&entry["group"]),
-        (_, Value::Null) => "(removed)".to_owned(),
-        (Value::Null, name) => cell(name),
-        (service, name) => format!("{}/{}", cell(service), cell(name)),
-    }
-}
-
-fn has_derived_id(entry: &Value) -> bool {
-    entry["group"]
-        .as_u64()
-        .is_some_and(|id| GroupId(id as u32).may_be_derived())
 }

@@ -2,15 +2,14 @@
 
 use std::process::ExitCode;
 
-use serde_json::Value;
-
 use super::Exit;
 use super::client::RunningProcess;
 use super::output::{Column, Table, duration, escaped, left, right};
-use super::pages::{List, cell, group_handle};
+use super::pages::{List, group_handle};
 use crate::config::StateDir;
 use crate::control::command::Command;
 use crate::control::{SticksQuery, address_or_network};
+use crate::stats::api::stick_table::Stick;
 
 /// The options of `tcpffee sticks`: which sticks to print, and in which format.
 #[derive(Clone, Debug, PartialEq, Eq, clap::Args)]
@@ -40,12 +39,7 @@ pub fn sticks(state: &StateDir, filter: SticksFilter) -> ExitCode {
             let (group, ip) = (filter.group.clone(), filter.ip.clone());
             Command::Sticks(SticksQuery { after, group, ip })
         },
-        is_wanted: &|entry| {
-            filter
-                .service
-                .as_ref()
-                .is_none_or(|it| entry["service"] == *it)
-        },
+        is_wanted: &|stick: &Stick| filter.service.is_none() || stick.service == filter.service,
         limit: filter.limit,
         table: (!filter.json).then(table),
         row,
@@ -65,35 +59,44 @@ fn table() -> Table {
     Table::new(columns.collect())
 }
 
-fn row(entry: &Value) -> Vec<String> {
-    let expires = match entry["expires_in_seconds"].as_f64() {
-        _ if entry["provisional"] == true => "connecting".to_owned(),
+fn row(stick: &Stick) -> Vec<String> {
+    let expires = match stick.expires_in_seconds {
+        _ if stick.provisional => "connecting".to_owned(),
         None => "held".to_owned(),
         Some(0.0) => "expired".to_owned(),
         Some(seconds) => duration(seconds.ceil()),
     };
     vec![
-        cell(&entry["key"]),
-        group_handle(entry),
+        escaped(&stick.key),
+        group_handle(
+            stick.group,
+            stick.service.as_deref(),
+            stick.group_name.as_deref(),
+        ),
         expires,
-        cell(&entry["connections"]),
+        stick.connections.to_string(),
         // The group's name is the last column, because scripts find the other columns by position.
-        escaped(entry["group_name"].as_str().unwrap_or_default()),
+        escaped(stick.group_name.as_deref().unwrap_or_default()),
     ]
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use serde::Deserialize;
+    use serde_json::{Value, json};
 
     use super::*;
+
+    fn row_of(entry: &Value) -> Vec<String> {
+        row(&Stick::deserialize(entry).unwrap())
+    }
 
     #[test]
     fn all_pages_share_one_header() {
         let mut table = table();
         let mut text = |entries: &[Value]| {
             table
-                .lines(&Vec::from_iter(entries.iter().map(row)))
+                .lines(&Vec::from_iter(entries.iter().map(row_of)))
                 .join("\n")
                 + "\n"
         };
@@ -124,7 +127,7 @@ mod tests {
     #[test]
     fn groups_are_shown_by_name_too() {
         let entry = json!({"key": "::1", "group": 1, "group_name": "birch", "connections": 2});
-        assert_eq!(row(&entry), ["::1", "1", "held", "2", "birch"]);
+        assert_eq!(row_of(&entry), ["::1", "1", "held", "2", "birch"]);
     }
 
     #[test]

@@ -79,12 +79,13 @@ choice!(
 
 choice!(
     /// What a node does with new connections while the cluster has no leader (`no_quorum`).
-    #[derive(serde::Serialize)]
+    #[derive(Default, serde::Serialize, serde::Deserialize)]
     #[cfg_attr(test, derive(utoipa::ToSchema))]
     #[serde(rename_all = "lowercase")]
     NoQuorum {
         /// Without a leader, the node keeps serving, and chooses the group for a new client by a
         /// hash.
+        #[default]
         Assign = "assign",
         /// Without a leader, the node resets all new connections, even those of clients with a
         /// stick.

@@ -21,7 +21,7 @@ const BOUNDS_US: &[u64] = &[
 ];
 
 /// The result of one run of a health check.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum CheckResult {
@@ -30,6 +30,7 @@ pub enum CheckResult {
     /// The target failed the check.
     Failed,
     /// This host could not run the check; the target may be fine.
+    #[default]
     NotRun,
 }
 

@@ -3,11 +3,12 @@
 use crate::config::HealthCheck;
 
 /// Whether a health check, or one of its targets, is passing or failing.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum CheckState {
     /// The check has not failed `fall` times in a row, or has recovered since.
+    #[default]
     Passing,
     /// The check has failed `fall` times in a row, and has not passed `rise` times in a row since.
     Failing,

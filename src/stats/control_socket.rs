@@ -23,8 +23,8 @@ impl StatusSource for Statistics {
     fn status(&self) -> Box<dyn Iterator<Item = Response> + '_> {
         let mut next = Some(None);
         let pages = std::iter::from_fn(move || {
-            let (groups, has_more) = self.groups_with_services(GROUPS_PER_PAGE, next?);
-            let last = groups.last().map(|it| it.group.id).filter(|_| has_more);
+            let (groups, has_more) = self.groups_page(GROUPS_PER_PAGE, next?);
+            let last = groups.last().map(|it| it.id).filter(|_| has_more);
             next = last.map(Some);
             Some(groups)
         });
@@ -32,11 +32,13 @@ impl StatusSource for Statistics {
             .flatten()
             .map(|group| Response::data(ResponseKind::Progress, json!({ "group": group })));
         let end = std::iter::once_with(|| {
-            let (overview, health) = (self.node_overview(), self.health());
-            let cluster = json!({ "raft": self.raft(), "peers": self.nodes() });
+            let (overview, health) = (self.overview(), self.health());
+            let cluster = json!({ "raft": self.raft(), "peers": self.peers() });
             let log_filter = logging::change_filter(None).ok().map(|(filter, _)| filter);
+            let topics = Vec::from_iter(health.warnings.iter().map(|it| it.topic));
             let end = json!({
                 "overview": overview, "services": self.services(), "health": health, "cluster": cluster,
+                "warning_topics": topics,
                 "log_filter": log_filter.filter(|it| it != logging::DEFAULT_FILTER),
             });
             Response::data(ResponseKind::Done, end)

@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use std::sync::Mutex;
 use std::time::SystemTime;
 
-use serde::{Serialize, Serializer};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 #[cfg(test)]
@@ -42,7 +42,7 @@ pub struct Event {
 }
 
 /// The category of an event.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, serde::Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum EventKind {
@@ -73,7 +73,7 @@ struct Events {
 }
 
 /// The contents of the event log, in the form in which an upgrade passes them to the new process.
-#[derive(Debug, Serialize, serde::Deserialize)]
+#[derive(Debug, Serialize, Deserialize)]
 pub struct HandedEvents(Vec<(u64, SystemTime, EventKind, bool, String)>);
 
 impl EventLog {
@@ -155,6 +155,20 @@ impl std::fmt::Display for Timestamp {
 impl Serialize for Timestamp {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_str(self)
+    }
+}
+
+impl<'de> Deserialize<'de> for Timestamp {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Timestamp, D::Error> {
+        let time = OffsetDateTime::parse(&String::deserialize(deserializer)?, &Rfc3339);
+        time.map(|it| Timestamp(it.into()))
+            .map_err(serde::de::Error::custom)
+    }
+}
+
+impl Default for Timestamp {
+    fn default() -> Timestamp {
+        Timestamp(SystemTime::UNIX_EPOCH)
     }
 }
 

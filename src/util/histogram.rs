@@ -19,6 +19,13 @@ pub struct Buckets {
     pub sum_us: u64,
 }
 
+impl Default for Histogram {
+    /// Creates an empty histogram with a single bucket.
+    fn default() -> Histogram {
+        Histogram::new(&[])
+    }
+}
+
 impl Histogram {
     /// Creates an empty histogram. `bounds_us` are the buckets' ascending upper bounds, in
     /// microseconds. One extra bucket takes all longer durations.

@@ -4,6 +4,9 @@ use serde::Deserialize;
 
 use crate::cli::output::{Table, bytes, escaped, left, right};
 use crate::config::MacAddress;
+use crate::stats::api::cluster_node::ClusterNode;
+use crate::stats::api::peers::{Peer, Peers};
+use crate::stats::api::raft::{Raft, RaftFlow, RaftGroup};
 use crate::util::counted;
 
 /// The maximum number of configuration differences between nodes that `status` lists. Further
@@ -16,74 +19,6 @@ const MAX_SHOWN_DIFFERENCES: usize = 10;
 pub(super) struct Cluster {
     raft: Raft,
     peers: Peers,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct Raft {
-    stick_table: Option<RaftGroup>,
-    healthchecks: Option<RaftGroup>,
-    node: Option<Serving>,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct RaftGroup {
-    cluster: Option<String>,
-    forming: String,
-    role: String,
-    term: u64,
-    leader: Option<String>,
-    commit: u64,
-    applied: u64,
-    log_bytes: u64,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct Serving {
-    has_lease: bool,
-    quorum_lost: bool,
-    no_quorum: String,
-    /// The reason why the cluster has removed or rejected the node, if it has.
-    barred: Option<String>,
-    commit_latency: Latency,
-    differences: Vec<String>,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct Latency {
-    p50_seconds: Option<f64>,
-    p99_seconds: Option<f64>,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct Peers {
-    peers: Vec<Peer>,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct Peer {
-    node: String,
-    host: Option<String>,
-    own: bool,
-    witness: bool,
-    connected: bool,
-    conflict: Option<String>,
-    stick_table: Option<Member>,
-    healthchecks: Option<Member>,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct Member {
-    belongs: bool,
-    votes: bool,
-    lag: Option<u64>,
-    flow: Option<String>,
 }
 
 impl Cluster {
@@ -99,7 +34,7 @@ impl Cluster {
             lines.push(format!("checks       {}", self.raft_group(checks)));
         }
         if let Some(node) = &self.raft.node {
-            lines.push(format!("cluster      {}", node.text()));
+            lines.push(format!("cluster      {}", serving(node)));
             let differences = node.differences.iter().take(MAX_SHOWN_DIFFERENCES);
             lines.extend(differences.map(|line| format!("  differs: {}", escaped(line))));
             if node.differences.len() > MAX_SHOWN_DIFFERENCES {
@@ -122,7 +57,7 @@ impl Cluster {
         };
         format!(
             "{} in term {}, {leader}; {} committed, {} applied, log of {}",
-            escaped(&group.role),
+            group.role.as_str(),
             group.term,
             group.commit,
             group.applied,
@@ -153,9 +88,9 @@ impl Cluster {
                         .unwrap_or(&peer.node),
                 ),
                 escaped(peer.host.as_deref().unwrap_or("")),
-                peer.role(leads).to_owned(),
-                peer.lag(),
-                peer.state(),
+                role(peer, leads).to_owned(),
+                lag(peer),
+                state(peer),
             ]
         };
         let rows: Vec<Vec<String>> = self.peers.peers.iter().map(row).collect();
@@ -177,68 +112,63 @@ pub(super) fn node_name(id: &str, host: Option<&str>) -> String {
     })
 }
 
-impl Serving {
-    fn text(&self) -> String {
-        let mut parts = vec![
-            match self.has_lease {
-                true => "has a lease",
-                false => "has no lease",
-            }
-            .to_owned(),
-        ];
-        if self.barred.is_some() {
-            parts.push("resets all clients".to_owned());
-        } else if self.quorum_lost {
-            let policy = escaped(&self.no_quorum);
-            parts.push(format!("no leader answers (no_quorum = \"{policy}\")"));
+fn serving(node: &ClusterNode) -> String {
+    let mut parts = vec![
+        match node.has_lease {
+            true => "has a lease",
+            false => "has no lease",
         }
-        let latency = &self.commit_latency;
-        if let (Some(p50), Some(p99)) = (latency.p50_seconds, latency.p99_seconds) {
-            parts.push(format!(
-                "changes take {:.1} ms (p99 {:.1} ms)",
-                p50 * 1_000.0,
-                p99 * 1_000.0
-            ));
-        }
-        parts.join("; ")
+        .to_owned(),
+    ];
+    if node.barred.is_some() {
+        parts.push("resets all clients".to_owned());
+    } else if node.quorum_lost {
+        let policy = node.no_quorum;
+        parts.push(format!("no leader answers (no_quorum = \"{policy}\")"));
+    }
+    let latency = &node.commit_latency;
+    if let (Some(p50), Some(p99)) = (latency.p50_seconds, latency.p99_seconds) {
+        parts.push(format!(
+            "changes take {:.1} ms (p99 {:.1} ms)",
+            p50 * 1_000.0,
+            p99 * 1_000.0
+        ));
+    }
+    parts.join("; ")
+}
+
+fn role(peer: &Peer, leads: bool) -> &'static str {
+    match &peer.stick_table {
+        _ if leads => "leader",
+        member if member.votes => "follower",
+        member if member.belongs => "learner",
+        _ => "not a member",
     }
 }
 
-impl Peer {
-    fn role(&self, leads: bool) -> &'static str {
-        match &self.stick_table {
-            _ if leads => "leader",
-            Some(member) if member.votes => "follower",
-            Some(member) if member.belongs => "learner",
-            _ => "not a member",
-        }
-    }
+/// Returns how many log entries this peer is behind. Only a leader tracks the lag, so the
+/// result is the sum over the Raft logs (stick table, health checks) that this node leads.
+/// Returns `-` if this node leads neither.
+fn lag(peer: &Peer) -> String {
+    let both = [&peer.stick_table, &peer.healthchecks];
+    let lags = both.into_iter().filter_map(|member| member.lag);
+    lags.reduce(|one, other| one + other)
+        .map_or("-".to_owned(), |lag| lag.to_string())
+}
 
-    /// Returns how many log entries this peer is behind. Only a leader tracks the lag, so the
-    /// result is the sum over the Raft logs (stick table, health checks) that this node leads.
-    /// Returns `-` if this node leads neither.
-    fn lag(&self) -> String {
-        let both = [&self.stick_table, &self.healthchecks];
-        let lags = both.into_iter().flatten().filter_map(|member| member.lag);
-        lags.reduce(|one, other| one + other)
-            .map_or("-".to_owned(), |lag| lag.to_string())
+fn state(peer: &Peer) -> String {
+    let mut parts = vec![match peer.connected {
+        _ if peer.own => "this node".to_owned(),
+        true => "connected".to_owned(),
+        false => "not connected".to_owned(),
+    }];
+    parts.extend(peer.witness.then(|| "witness".to_owned()));
+    let both = [&peer.stick_table, &peer.healthchecks];
+    if both.iter().any(|it| it.flow == Some(RaftFlow::Snapshot)) {
+        parts.push("is being sent a snapshot".to_owned());
     }
-
-    fn state(&self) -> String {
-        let mut parts = vec![match self.connected {
-            _ if self.own => "this node".to_owned(),
-            true => "connected".to_owned(),
-            false => "not connected".to_owned(),
-        }];
-        parts.extend(self.witness.then(|| "witness".to_owned()));
-        let both = [&self.stick_table, &self.healthchecks];
-        let mut flows = both.into_iter().flatten().map(|member| &member.flow);
-        if flows.any(|flow| flow.as_deref() == Some("snapshot")) {
-            parts.push("is being sent a snapshot".to_owned());
-        }
-        parts.extend(self.conflict.as_deref().map(escaped));
-        parts.join("; ")
-    }
+    parts.extend(peer.conflict.as_deref().map(escaped));
+    parts.join("; ")
 }
 
 #[cfg(test)]
@@ -253,7 +183,7 @@ mod tests {
             json!({
                 "node": format!("02:00:00:00:00:0{id}"), "host": format!("h{id}.example"),
                 "own": id == 1, "connected": connected, "conflict": null,
-                "stick_table": stick_table, "healthchecks": null,
+                "stick_table": stick_table,
             })
         };
         let mut third = peer(3, false, member(false, Some(40), Some("snapshot")));

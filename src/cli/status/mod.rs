@@ -3,7 +3,6 @@
 mod cluster; // the lines about the cluster
 mod groups; // the tables of services and groups
 
-use std::collections::BTreeMap;
 use std::io::IsTerminal;
 use std::process::ExitCode;
 use std::thread;
@@ -17,10 +16,14 @@ use super::client::{Failure, RunningProcess};
 use super::output::{bytes, duration, escaped, print, print_error, try_print};
 use crate::config::StateDir;
 use crate::control::command::Command;
+use crate::stats::api::groups::Group;
+use crate::stats::api::health::{Health, HealthStatus, Topic, Warning};
+use crate::stats::api::overview::{Overview, Totals, Udp};
+use crate::stats::api::services::ServiceSummary;
 use crate::util::counted;
 use cluster::{Cluster, node_name};
 use groups::{
-    Group, MAX_LISTED_GROUPS, Service, count_groups, group_table, service_table,
+    MAX_LISTED_GROUPS, count_groups, failing_warning, group_table, matches, service_table,
     troubled_groups_table,
 };
 
@@ -111,10 +114,11 @@ impl Snapshot {
             groups.extend(group.cloned());
         })?;
         let mut data = response.data.unwrap_or_default();
-        let mut services = Vec::<Service>::deserialize(&data["services"]).unwrap_or_default();
-        count_groups(&mut services, groups.iter().flat_map(Group::deserialize));
+        let unexpected = |error| Failure::bad_response("status", &error);
+        let mut node = Node::read(&data, &groups).map_err(unexpected)?;
         if let Some(text) = &filter.filter {
-            groups.retain(|group| Group::deserialize(group).is_ok_and(|it| it.matches(text)));
+            let all = std::mem::take(&mut node.groups).into_iter().zip(groups);
+            (node.groups, groups) = all.filter(|(group, _)| matches(group, text)).unzip();
         }
         let json = json!({
             "overview": data["overview"].take(),
@@ -122,10 +126,6 @@ impl Snapshot {
             "health": data["health"].take(),
             "cluster": data["cluster"].take(),
         });
-        let mut node =
-            Node::deserialize(&json).map_err(|error| Failure::bad_response("status", &error))?;
-        node.services = services;
-        node.log_filter = data["log_filter"].as_str().map(escaped);
         Ok(Snapshot { json, node })
     }
 
@@ -147,96 +147,61 @@ impl Snapshot {
     }
 }
 
-/// The fields of the status response that the text output shows. Fields that another version of the
-/// process does not send get their defaults.
-#[derive(Debug, Default, Deserialize)]
+/// The response of the running process. Fields that an older process does not send get their defaults.
+#[derive(Debug, Deserialize)]
 struct Node {
     overview: Overview,
-    #[serde(skip)]
-    services: Vec<Service>,
+    #[serde(default)]
+    services: Vec<ServiceSummary>,
     /// The log filter in force, unless it is the default.
-    #[serde(skip)]
     log_filter: Option<String>,
+    #[serde(skip)]
     groups: Vec<Group>,
     health: Health,
+    /// The topic of each warning in `health`.
     #[serde(default)]
+    warning_topics: Vec<Topic>,
     cluster: Option<Cluster>,
 }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct Overview {
-    version: String,
-    node: Option<String>,
-    host: Option<String>,
-    witness: bool,
-    virtual_ips: BTreeMap<String, bool>,
-    virtual_ips_elsewhere: BTreeMap<String, Vec<String>>,
-    started: String,
-    uptime_seconds: f64,
-    generation: u64,
-    totals: Totals,
-    sticks: Sticks,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct Totals {
-    connections: u64,
-    max_connections: u64,
-    accepted: u64,
-    ended: BTreeMap<String, u64>,
-    bytes_in: u64,
-    bytes_out: u64,
-    udp: Udp,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct Udp {
-    ports: u64,
-    sessions: u64,
-    unanswered: u64,
-    datagrams_in: u64,
-    datagrams_out: u64,
-    datagrams_dropped: u64,
-}
-
-impl Udp {
-    /// Returns the status line about UDP, or `None` if the node has no UDP ports and no UDP
-    /// sessions.
-    fn line(&self) -> Option<String> {
-        (self.ports + self.sessions > 0).then(|| {
-            format!(
-                "udp          {}, {} unanswered; datagrams: {} in, {} out, {} dropped",
-                counted(self.sessions, "session"),
-                self.unanswered,
-                self.datagrams_in,
-                self.datagrams_out,
-                self.datagrams_dropped
-            )
-        })
-    }
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct Sticks {
-    entries: u64,
-    max_entries: u64,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct Health {
-    status: String,
-    reasons: Vec<String>,
-    warnings: Vec<String>,
+/// Returns the status line about UDP, or `None` if the node has no UDP ports and no UDP sessions.
+fn udp_line(udp: &Udp) -> Option<String> {
+    (udp.ports + udp.sessions > 0).then(|| {
+        format!(
+            "udp          {}, {} unanswered; datagrams: {} in, {} out, {} dropped",
+            counted(udp.sessions, "session"),
+            udp.unanswered,
+            udp.datagrams_in,
+            udp.datagrams_out,
+            udp.datagrams_dropped
+        )
+    })
 }
 
 impl Node {
+    /// Reads the final response of the running process, and the groups that came before it.
+    fn read(response: &Value, groups: &[Value]) -> serde_json::Result<Node> {
+        let mut node = Node::deserialize(response)?;
+        node.groups = groups
+            .iter()
+            .map(Group::deserialize)
+            .collect::<Result<_, _>>()?;
+        count_groups(&mut node.services, &node.groups);
+        for (warning, &topic) in node.health.warnings.iter_mut().zip(&node.warning_topics) {
+            warning.topic = topic;
+        }
+        Ok(node)
+    }
+
     fn is_healthy(&self) -> bool {
-        self.health.status == "ok"
+        self.health.status == HealthStatus::Ok
+    }
+
+    fn warning_line(&self, warning: &Warning) -> String {
+        let mut failing = self.groups.iter().filter(|it| it.failing);
+        let group = failing.find(|it| warning.topic == Topic::StatusOfGroup(it.id));
+        let text = group.map_or_else(|| escaped(&warning.text), failing_warning);
+        format!("  warning: {text}")
     }
 
     /// Returns the whole text output of `tcpffee status`. It includes rates if `previous` holds an
@@ -245,20 +210,12 @@ impl Node {
         let rates = previous.and_then(|previous| Rates::between(previous, self));
         let (health, rates) = (&self.health, rates.as_ref());
         let is_short = self.groups.len() > MAX_LISTED_GROUPS && *filter == GroupFilter::default();
-        // Recognise the warnings about the status of individual groups, which the table of groups
-        // shows too. These warnings are left out if the node has many groups or a filter is given.
-        let is_about_groups = |line: &&String| {
-            (line.starts_with("group ")
-                && [" is Draining: ", " is Disabled: ", " the clients of port "]
-                    .iter()
-                    .any(|it| line.contains(it)))
-                || line.contains(" more groups ")
-        };
+        // With many groups or a filter, leave out the warnings that the table of groups shows too.
         let has_all_warnings = self.groups.len() <= MAX_LISTED_GROUPS && filter.filter.is_none();
         let warnings = health
             .warnings
             .iter()
-            .filter(|it| has_all_warnings || !is_about_groups(it));
+            .filter(|it| has_all_warnings || it.topic == Topic::Other);
         let mut head = vec![self.title()];
         head.extend(
             health
@@ -266,10 +223,7 @@ impl Node {
                 .iter()
                 .map(|it| format!("  reason: {}", escaped(it))),
         );
-        head.extend(warnings.map(|line| {
-            let reworded = self.groups.iter().find_map(|it| it.reworded_warning(line));
-            format!("  warning: {}", reworded.unwrap_or_else(|| escaped(line)))
-        }));
+        head.extend(warnings.map(|it| self.warning_line(it)));
         let cluster = Vec::from_iter(self.cluster.iter().flat_map(Cluster::lines));
         if self.overview.witness {
             return [head, self.node_lines(), cluster].concat().join("\n");
@@ -286,7 +240,7 @@ impl Node {
         parts.push(
             self.totals(rates)
                 .into_iter()
-                .chain(self.overview.totals.udp.line())
+                .chain(udp_line(&self.overview.totals.udp))
                 .chain(self.node_lines())
                 .chain(cluster)
                 .collect(),
@@ -320,7 +274,7 @@ impl Node {
         let log = self
             .log_filter
             .iter()
-            .map(|it| format!("log filter   {it}"));
+            .map(|it| format!("log filter   {}", escaped(it)));
         addresses.chain(log).collect()
     }
 
@@ -336,9 +290,10 @@ impl Node {
                 }
                 None => "standalone".to_owned(),
             },
-            match self.is_healthy() {
-                true => "healthy".to_owned(),
-                false => escaped(&self.health.status),
+            if self.is_healthy() {
+                "healthy"
+            } else {
+                "unhealthy"
             },
             duration(overview.uptime_seconds),
             overview.generation,
@@ -442,7 +397,7 @@ mod tests {
             ],
             "health": {"status": "ok", "reasons": [], "warnings": ["group 12 is Draining"]},
         });
-        Node::deserialize(&value).unwrap()
+        Node::read(&value, value["groups"].as_array().unwrap()).unwrap()
     }
 
     #[test]
@@ -464,6 +419,38 @@ mod tests {
     }
 
     #[test]
+    fn warnings_about_groups_are_known_by_their_topic_and_not_by_their_words() {
+        let response = json!({
+            "overview": {},
+            "health": {"warnings": ["first", "second", "group 1 is Draining: 3 more groups "]},
+            "warning_topics": [{"StatusOfGroup": 1}, "Groups", "OfANewerVersion"],
+        });
+        let group = json!({
+            "id": 1, "label": "1", "failing": true, "reason": "it is dead",
+            "healthchecks": [{"kind": "of a newer version"}],
+        });
+        let node = Node::read(&response, &[group]).unwrap();
+        let warnings = |filter: Option<&str>| {
+            let filter = GroupFilter {
+                filter: filter.map(str::to_owned),
+                all: false,
+            };
+            let table = node.table(&filter, None);
+            Vec::from_iter(
+                table
+                    .lines()
+                    .filter_map(|it| Some(it.strip_prefix("  warning: ")?.to_owned())),
+            )
+        };
+        let other = "group 1 is Draining: 3 more groups ";
+        assert_eq!(
+            warnings(None),
+            ["group 1 is Failing: it is dead", "second", other]
+        );
+        assert_eq!(warnings(Some("1")), [other]);
+    }
+
+    #[test]
     fn two_states_give_rates() {
         let shown = node(12.0, 9).table(&GroupFilter::default(), Some(&node(10.0, 5)));
         assert!(shown.contains("9 accepted (2.0/s)"), "{shown}");
@@ -478,7 +465,7 @@ mod tests {
     #[test]
     fn a_restarted_process_has_no_rates_yet() {
         let mut before = node(10.0, 5);
-        before.overview.started = "2026-11-26T09:00:00Z".to_owned();
+        before.overview.started = Default::default();
         assert!(
             !node(12.0, 9)
                 .table(&GroupFilter::default(), Some(&before))
@@ -494,7 +481,7 @@ mod tests {
     #[test]
     fn an_unhealthy_node_shows_the_reason() {
         let mut node = node(1.0, 0);
-        node.health.status = "unhealthy".to_owned();
+        node.health.status = HealthStatus::Unhealthy;
         node.health.reasons = vec!["no group is Up".to_owned()];
         let shown = node.table(&GroupFilter::default(), None);
         assert!(shown.contains("standalone: unhealthy, up 1 s"), "{shown}");

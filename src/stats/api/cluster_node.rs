@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use tcpffee_raft::ids::Index;
 #[cfg(test)]
 use utoipa::ToSchema;
@@ -21,8 +21,9 @@ const MAX_GROUPS: usize = 200;
 
 /// This node's state in the cluster: its lease, its pending stick table operations, and the
 /// settings that the cluster has agreed on.
-#[derive(Clone, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(ToSchema))]
+#[serde(default)]
 pub struct ClusterNode {
     /// Whether this node has a lease: the leader's permission to answer from its own copy of the
     /// stick table.
@@ -65,8 +66,9 @@ pub struct ClusterNode {
 }
 
 /// A summary of measured durations.
-#[derive(Clone, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(ToSchema))]
+#[serde(default)]
 pub struct Latency {
     /// Number of measured durations.
     pub count: u64,
@@ -80,8 +82,9 @@ pub struct Latency {
 }
 
 /// The settings, groups and members that the cluster has agreed on. The sticks are not included.
-#[derive(Clone, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(ToSchema), schema(as = Agreed))]
+#[serde(default)]
 pub struct AgreedState {
     /// The Raft log index at which the agreed state last changed.
     pub index: u64,
@@ -109,8 +112,9 @@ pub struct AgreedState {
 }
 
 /// A server group with the status and settings that the cluster has agreed on.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(ToSchema))]
+#[serde(default)]
 pub struct AgreedGroup {
     /// The group's id: the N of `[groups.N]`.
     pub id: u32,
@@ -129,8 +133,9 @@ pub struct AgreedGroup {
 }
 
 /// A node that has reported its configuration to the cluster.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(ToSchema))]
+#[serde(default)]
 pub struct AgreedMember {
     /// The node's id, a MAC address.
     pub node: String,

@@ -1,6 +1,6 @@
 //! Serves `/api/v1/connections`, which lists this node's open connections and UDP sessions.
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 #[cfg(test)]
 use utoipa::ToSchema;
 
@@ -62,35 +62,36 @@ pub(in crate::stats) struct ConnectionPage {
 }
 
 /// An open TCP connection or UDP session.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(test, derive(ToSchema))]
-pub(in crate::stats) struct Connection {
+#[serde(default)]
+pub struct Connection {
     /// The client's address and port.
     #[cfg_attr(test, schema(example = "192.0.2.77:51000"))]
-    client: String,
+    pub client: String,
     /// The key that identifies the client in the stick table.
     pub key: String,
     /// The transport protocol: `tcp` or `udp`.
-    protocol: String,
+    pub protocol: String,
     /// The listening port that the client has connected to.
-    port: u16,
+    pub port: u16,
     /// The name of the port's service; null for the service at the top level of the configuration
     /// file.
-    service: Option<String>,
+    pub service: Option<String>,
     /// The id of the connection's group; null until a group is chosen.
-    group: Option<u32>,
+    pub group: Option<u32>,
     /// The name of the connection's group; null if there is no group yet, or the group has no name.
-    group_name: Option<String>,
+    pub group_name: Option<String>,
     /// The server's address; null until the connection to the server is established.
-    target: Option<String>,
+    pub target: Option<String>,
     /// Seconds since the connection began.
-    age_seconds: f64,
+    pub age_seconds: f64,
     /// Seconds since data was last relayed in either direction.
-    idle_seconds: f64,
+    pub idle_seconds: f64,
     /// Bytes relayed from the client to the server.
-    bytes_in: u64,
+    pub bytes_in: u64,
     /// Bytes relayed from the server to the client.
-    bytes_out: u64,
+    pub bytes_out: u64,
 }
 
 impl Statistics {

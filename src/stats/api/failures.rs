@@ -2,7 +2,7 @@
 
 use std::collections::HashSet;
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 #[cfg(test)]
 use utoipa::ToSchema;
 
@@ -52,38 +52,39 @@ struct Failures {
 }
 
 /// A connection or UDP session that has failed.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(test, derive(ToSchema))]
-pub(super) struct Failure {
+#[serde(default)]
+pub struct Failure {
     /// When the failed connection ended.
     #[cfg_attr(test, schema(value_type = String, format = DateTime))]
-    time: Timestamp,
+    pub time: Timestamp,
     /// Seconds since the failed connection ended.
-    ago_seconds: f64,
+    pub ago_seconds: f64,
     /// Number of this client's connections that have failed in the same way. The other fields
     /// describe the most recent of them.
-    count: u64,
+    pub count: u64,
     /// The client's address and port.
-    client: String,
+    pub client: String,
     /// The client's key, as far as it had been determined. A part taken from the client's first
     /// message is cut to 128 bytes.
-    key: String,
+    pub key: String,
     /// The transport protocol: `tcp` or `udp`.
-    protocol: String,
+    pub protocol: String,
     /// The listening port that the client connected to.
-    port: u16,
+    pub port: u16,
     /// The name of the port's service; null for the service at the top level of the configuration
     /// file.
-    service: Option<String>,
+    pub service: Option<String>,
     /// The last group that the connection was assigned to, named as in messages, such as
     /// `1 (birch)`; null if the connection got no group.
-    group: Option<String>,
+    pub group: Option<String>,
     /// The address of the last server that the proxy tried to connect to; null if it tried none.
-    target: Option<String>,
+    pub target: Option<String>,
     /// The reason why the connection ended, as in the `end=` field of the log.
-    end: String,
+    pub end: String,
     /// A readable description of what went wrong.
-    cause: String,
+    pub cause: String,
 }
 
 impl From<&FailedSession> for Failure {

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 #[cfg(test)]
 use utoipa::ToSchema;
 
@@ -52,29 +52,26 @@ const MAX_SEARCHED_SLOTS: usize = 4 << 20;
             description = "Only groups with larger ids"),
     ),
     responses(
-        (status = 200, description = "A page of groups", body = Vec<ServiceGroup>,
+        (status = 200, description = "A page of groups", body = Vec<Group>,
             headers(("Link" = Option<String>, description = "The next page, if there is one"))),
         Refused, Busy)))]
 pub fn groups(request: &Request<'_>) -> Result<Response, Response> {
-    let read_page = Statistics::groups_with_services;
-    page_response(request, "/api/v1/groups", read_page, |it| it.group.id)
+    let read_page = Statistics::groups_page;
+    page_response(request, "/api/v1/groups", read_page, |it| it.id)
 }
 
 /// Shows one server group
 #[cfg_attr(test, utoipa::path(get, path = "/api/v1/groups/{id}", tag = "groups",
     params(("id" = String, Path, example = "0", description = "The group's id, its name, or `SERVICE/NAME`")),
     responses(
-        (status = 200, description = "The group", body = ServiceGroup),
+        (status = 200, description = "The group", body = Group),
         (status = 404, description = "The configuration has no such group",
             body = Problem, content_type = "application/problem+json"),
         Refused, Busy)))]
 pub fn group(request: &Request<'_>) -> Result<Response, Response> {
     request.expect_no_query()?;
     let id = request.statistics.group_id(request.path_parameter).ok();
-    match id
-        .and_then(|id| request.statistics.group(id))
-        .map(|it| request.statistics.with_service(it))
-    {
+    match id.and_then(|id| request.statistics.group(id)) {
         Some(group) => Ok(Response::json(&group)),
         None => {
             let id = quoted(request.path_parameter);
@@ -86,8 +83,9 @@ pub fn group(request: &Request<'_>) -> Result<Response, Response> {
 
 /// The state and counters of a server group. Counters begin when the node starts, and continue
 /// across reloads and upgrades.
-#[derive(Clone, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(ToSchema))]
+#[serde(default)]
 pub struct Group {
     /// The group's id: the N of `[groups.N]`.
     pub id: u32,
@@ -137,6 +135,16 @@ pub struct Group {
     pub draining: Option<Draining>,
     /// The group's health checks, with their results.
     pub healthchecks: Vec<Check>,
+    /// The name of the group's service; absent for the service at the top level of the
+    /// configuration file.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub service: Option<String>,
+    /// The name by which messages refer to the group, such as `mail/192.0.2.20` or `1 (birch)`.
+    pub label: String,
+    /// Whether the group's server is failing. Either health checks have taken the group out of
+    /// service, or a connect to one of its targets has failed in the last minute with no success
+    /// since.
+    pub failing: bool,
     /// Seconds until `slow_start` ends, rounded up, for the metrics. 0 if the group is not in slow
     /// start, and `None` if `slow_start` is not set.
     #[serde(skip)]
@@ -150,8 +158,9 @@ pub struct Group {
 }
 
 /// The progress of a group that is Draining.
-#[derive(Clone, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(ToSchema))]
+#[serde(default)]
 pub struct Draining {
     /// Seconds since the group began to drain.
     pub for_seconds: f64,
@@ -166,8 +175,9 @@ pub struct Draining {
 }
 
 /// The server address to which a group sends the connections of one listening port.
-#[derive(Clone, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(ToSchema))]
+#[serde(default)]
 pub struct Target {
     /// The listening port that clients connect to.
     pub port: u16,
@@ -182,25 +192,6 @@ pub struct Target {
     pub address: Option<String>,
     /// Number of failed connects to this target.
     pub connect_failures: u64,
-}
-
-/// A server group, with its service, the name that messages use for the group, and whether it is
-/// failing.
-#[derive(Clone, Debug, Serialize)]
-#[cfg_attr(test, derive(ToSchema))]
-pub(crate) struct ServiceGroup {
-    #[serde(flatten)]
-    pub group: Group,
-    /// The name of the group's service; absent for the service at the top level of the
-    /// configuration file.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub service: Option<String>,
-    /// The name by which messages refer to the group, such as `mail/192.0.2.20` or `1 (birch)`.
-    label: String,
-    /// Whether the group's server is failing. Either health checks have taken the group out of
-    /// service, or a connect to one of its targets has failed in the last minute with no success
-    /// since.
-    failing: bool,
 }
 
 impl Statistics {
@@ -221,34 +212,6 @@ impl Statistics {
                 u32::MAX
             )
         })
-    }
-
-    fn with_service(&self, group: Group) -> ServiceGroup {
-        let generation = self.sources.proxy.in_force();
-        let found = generation.groups.get(GroupId(group.id));
-        let service = found.and_then(|it| it.settings.service.name.clone());
-        let label = found.map_or_else(|| group.id.to_string(), groups::Group::label);
-        let failing = found.is_some_and(|it| is_failing(it, self.sources.clock.now()));
-        ServiceGroup {
-            group,
-            service,
-            label,
-            failing,
-        }
-    }
-
-    /// Returns the same page as [`Statistics::groups_page`], with the extra fields that the API
-    /// shows for each group. The `bool` is `true` if more groups follow.
-    pub(in crate::stats) fn groups_with_services(
-        &self,
-        limit: usize,
-        after: Option<u32>,
-    ) -> (Vec<ServiceGroup>, bool) {
-        let (groups, has_more) = self.groups_page(limit, after);
-        (
-            groups.into_iter().map(|it| self.with_service(it)).collect(),
-            has_more,
-        )
     }
 
     /// Returns the statistics of the group with this id, or `None` if no such group is configured.
@@ -328,7 +291,8 @@ impl Statistics {
         let counters = &group.counters;
         let sticks = counters.sticks();
         let traffic = self.sources.proxy.group(group.id);
-        let slow_start_left = group.slow_start_left(self.sources.clock.now());
+        let now = self.sources.clock.now();
+        let slow_start_left = group.slow_start_left(now);
         Group {
             id: group.id.0,
             name: group.name.clone(),
@@ -353,6 +317,9 @@ impl Statistics {
             drained: status != Status::Up && sticks == 0 && traffic.connections == 0,
             draining: None,
             healthchecks: Vec::new(),
+            service: group.settings.service.name.clone(),
+            label: group.label(),
+            failing: is_failing(group, now),
             slow_start_seconds: group
                 .slow_start
                 .map(|_| slow_start_left.unwrap_or_default().as_secs_f64().ceil() as u64),

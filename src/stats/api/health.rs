@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 #[cfg(test)]
 use utoipa::ToSchema;
 
@@ -76,25 +76,50 @@ pub(super) fn hide_reasons(reasons: &mut Vec<String>) {
 }
 
 /// Whether this node is healthy, with reasons and warnings.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(ToSchema))]
+#[serde(default)]
 pub struct Health {
     /// The node's health: `ok` (HTTP status 200) or `unhealthy` (HTTP status 503).
     pub status: HealthStatus,
     /// Why the node is unhealthy; empty if the node is healthy.
     pub reasons: Vec<String>,
     /// Problems that need an operator's attention, but do not make the node unhealthy.
-    pub warnings: Vec<String>,
+    #[cfg_attr(test, schema(value_type = Vec<String>))]
+    pub warnings: Vec<Warning>,
+}
+
+/// A warning of the health page. The API shows only its text.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct Warning {
+    pub text: String,
+    #[serde(skip)]
+    pub topic: Topic,
+}
+
+/// The subject of a warning, by which `tcpffee status` avoids repeating its table of groups.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Topic {
+    /// The group with this id is not Up.
+    StatusOfGroup(u32),
+    /// A group fails its clients, or more groups have trouble than the page lists.
+    Groups,
+    /// Something that the table of groups does not show.
+    #[default]
+    #[serde(other)]
+    Other,
 }
 
 /// Whether a node is healthy.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum HealthStatus {
     /// The node is healthy, although it may have warnings.
     Ok,
     /// The node is unhealthy. The field `reasons` explains why.
+    #[default]
     Unhealthy,
 }
 
@@ -146,17 +171,25 @@ impl Statistics {
                 HealthStatus::Unhealthy
             },
             reasons: reasons.into_iter().map(with_hosts).collect(),
-            warnings: self
-                .warnings(&generation, &raft)
-                .into_iter()
-                .map(with_hosts)
-                .collect(),
+            warnings: self.warnings(&generation, &raft),
         }
     }
 
-    fn warnings(&self, generation: &Generation, raft: &Raft) -> Vec<String> {
-        let mut warnings = groups_not_up(generation);
-        warnings.extend(failed_targets(generation, self.sources.clock.now()));
+    fn warnings(&self, generation: &Generation, raft: &Raft) -> Vec<Warning> {
+        let failed = failed_targets(generation, self.sources.clock.now()).into_iter();
+        let others = self.other_warnings(generation, raft).into_iter();
+        groups_not_up(generation)
+            .chain(failed.map(|text| (text, Topic::Groups)))
+            .chain(others.map(|text| (text, Topic::Other)))
+            .map(|(text, topic)| Warning {
+                text: with_hosts(text),
+                topic,
+            })
+            .collect()
+    }
+
+    fn other_warnings(&self, generation: &Generation, raft: &Raft) -> Vec<String> {
+        let mut warnings = Vec::new();
         let not_running = self.sources.health.not_running();
         warnings.extend(limited(
             not_running,
@@ -283,13 +316,17 @@ fn unserved_ports(generation: &Generation) -> Option<String> {
     ))
 }
 
-fn groups_not_up(generation: &Generation) -> Vec<String> {
+fn groups_not_up(generation: &Generation) -> impl Iterator<Item = (String, Topic)> {
     let groups = generation.groups.iter();
     let with_status = groups.map(|group| (group, group.status()));
-    let not_up = with_status.filter(|&(_, status)| status != Status::Up);
-    let line =
-        |(group, status): (&Group, _)| format!("{} is {status}: {}", group.title(), group.reason());
-    limited(not_up, line, "groups are not Up")
+    let not_up = Vec::from_iter(with_status.filter(|&(_, status)| status != Status::Up));
+    let line = |&(group, status): &(&Group, _)| {
+        format!("{} is {status}: {}", group.title(), group.reason())
+    };
+    let lines = limited(&not_up, line, "groups are not Up");
+    let listed = not_up.into_iter().take(MAX_LINES);
+    let topics = listed.map(|(group, _)| Topic::StatusOfGroup(group.id.0));
+    lines.into_iter().zip(topics.chain([Topic::Groups]))
 }
 
 /// Returns whether the group's server is failing. That is the case if it fails its health checks,

@@ -1,6 +1,6 @@
 //! Serves `/api/v1/healthchecks`, which shows the health checks with their targets and results.
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 #[cfg(test)]
 use utoipa::ToSchema;
 
@@ -43,8 +43,9 @@ pub fn healthchecks(request: &Request<'_>) -> Result<Response, Response> {
 }
 
 /// The settings and the current state of one health check of a group.
-#[derive(Clone, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(ToSchema))]
+#[serde(default)]
 pub struct Check {
     /// The id of the group that is checked.
     pub group: u32,
@@ -87,8 +88,9 @@ pub struct Check {
 }
 
 /// The TLS settings of a health check.
-#[derive(Clone, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(ToSchema))]
+#[serde(default)]
 pub struct CheckTls {
     /// Whether the server's certificate is verified (`tls_verify`).
     pub verify: bool,
@@ -102,8 +104,9 @@ pub struct CheckTls {
 
 /// The state of a health check as one cluster node has reported it. This is the node's vote on
 /// whether the check is failing.
-#[derive(Clone, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(ToSchema))]
+#[serde(default)]
 pub struct CheckVote {
     /// The voting node's id, a MAC address.
     pub node: String,
@@ -115,11 +118,12 @@ pub struct CheckVote {
 }
 
 /// The method by which a health check tests a server.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum CheckKind {
     /// The check opens a TCP connection, optionally with TLS, and runs its `steps` if it has any.
+    #[default]
     Tcp,
     /// The check sends an HTTP request and validates the response.
     Http,
@@ -128,13 +132,16 @@ pub enum CheckKind {
     /// The check runs its `steps` over UDP, or sends an empty datagram.
     Udp,
     /// The check runs an external program.
+    #[serde(other)]
+    // `tcpffee status` shows no kind, so a kind of a newer process must not fail it
     Command,
 }
 
 /// The state of one target of a health check. Counters begin when the process starts, or when the
 /// target is added.
-#[derive(Clone, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(ToSchema))]
+#[serde(default)]
 pub struct CheckTarget {
     /// The checked server's address, as written in the configuration.
     pub target: String,
@@ -163,8 +170,9 @@ pub struct CheckTarget {
 }
 
 /// The result of one past run of a health check.
-#[derive(Clone, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(ToSchema))]
+#[serde(default)]
 pub struct PastResult {
     /// Whether the check passed, failed, or could not run.
     pub result: CheckResult,

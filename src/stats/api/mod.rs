@@ -5,6 +5,9 @@
 //! document. Fields may be added, but within `v1` no field is renamed or removed. A field with
 //! `serde(skip)` is not part of the API; only [`metrics`](super::metrics) shows it.
 //!
+//! Commands such as `tcpffee status` read the same types from the control socket. These types have
+//! `serde(default)`, because an older running process sends fewer fields.
+//!
 //! Durations are in seconds, sizes in bytes. Bytes from clients are always escaped alike: visible
 //! ASCII is unchanged, a backslash becomes `\\`, and any other byte, including a space, becomes
 //! `\xNN`.
@@ -12,10 +15,10 @@
 pub mod cluster_health; // the cluster's reasons and warnings in /api/v1/health
 pub mod cluster_node; // the field `node` of /api/v1/raft
 pub mod config; // serves /api/v1/config
-pub(super) mod connections; // serves /api/v1/connections
+pub mod connections; // serves /api/v1/connections
 pub mod events; // serves /api/v1/events
-pub(super) mod explain; // serves /api/v1/explain
-pub(super) mod failures; // serves /api/v1/failures
+pub mod explain; // serves /api/v1/explain
+pub mod failures; // serves /api/v1/failures
 pub mod groups; // serves /api/v1/groups
 pub mod handover; // passes the counters to the new process in an upgrade
 pub mod health; // serves /api/v1/health
@@ -25,7 +28,7 @@ pub mod peers; // serves /api/v1/peers
 pub mod process; // the field `process` of /api/v1/: memory, descriptors, CPU time
 pub mod raft; // serves /api/v1/raft
 pub(crate) mod ready; // serves /api/v1/ready
-pub(super) mod services; // serves /api/v1/services
+pub mod services; // serves /api/v1/services
 pub mod stick_table; // serves /api/v1/stick_table
 pub(super) mod virtual_ips; // finds the nodes that hold each virtual IP
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::MutexGuard;
 use std::time::SystemTime;
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 #[cfg(test)]
 use utoipa::ToSchema;
 
@@ -25,15 +25,16 @@ use crate::util::locks::Lock;
 ///
 /// Returns the version, uptime, totals, and links to the other pages.
 #[cfg_attr(test, utoipa::path(get, path = "/api/v1/", tag = "node",
-    responses((status = 200, description = "The node", body = NodeOverview), Refused, Busy)))]
+    responses((status = 200, description = "The node", body = Overview), Refused, Busy)))]
 pub fn overview(request: &Request<'_>) -> Result<Response, Response> {
     request.expect_no_query()?;
-    Ok(Response::json(&request.statistics.node_overview()))
+    Ok(Response::json(&request.statistics.overview()))
 }
 
 /// An overview of the node: version, uptime and totals.
-#[derive(Clone, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(ToSchema))]
+#[serde(default)]
 pub struct Overview {
     /// The version of tcpffee.
     #[cfg_attr(test, schema(example = "0.8.0"))]
@@ -64,32 +65,25 @@ pub struct Overview {
     pub process: Process,
     /// The paths of the other statistics pages, by name.
     pub links: BTreeMap<String, String>,
-}
-
-/// An overview of the node, with its host name and role in the cluster.
-#[derive(Debug, Serialize)]
-#[cfg_attr(test, derive(ToSchema))]
-pub(in crate::stats) struct NodeOverview {
-    #[serde(flatten)]
-    overview: Overview,
     /// This node's `host` in `[[peers]]`; null for a standalone node.
-    host: Option<String>,
+    pub host: Option<String>,
     /// Whether this node is a witness, which takes part in Raft but serves no clients.
-    witness: bool,
+    pub witness: bool,
     /// Number of connections that were refused, or that failed before they reached a server. The
     /// count begins when the node starts.
-    failed: u64,
+    pub failed: u64,
     /// The virtual IPs of a cluster, each with whether this node holds it. They are the
     /// `movable_addresses`, and each `bind_addr` with `freebind`.
-    virtual_ips: BTreeMap<String, bool>,
+    pub virtual_ips: BTreeMap<String, bool>,
     /// For each virtual IP, the hosts of the other nodes that hold it. A node that does not answer is left out.
-    virtual_ips_elsewhere: BTreeMap<String, Vec<String>>,
+    pub virtual_ips_elsewhere: BTreeMap<String, Vec<String>>,
 }
 
 /// The node's connection and traffic totals. Counters begin when the node starts, and continue
 /// across upgrades.
-#[derive(Clone, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(ToSchema))]
+#[serde(default)]
 pub struct Totals {
     /// Number of open connections.
     pub connections: u64,
@@ -139,12 +133,16 @@ pub struct Totals {
     /// clients were being tracked.
     #[serde(skip)]
     pub client_rates_forgotten: u64,
+    /// Number of connections and UDP sessions whose first message had no key.
+    #[serde(skip)]
+    pub keys_missing: u64,
 }
 
 /// Counters of UDP sessions and datagrams. They begin when the node starts, and continue across
 /// upgrades.
-#[derive(Clone, Debug, Default, PartialEq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(ToSchema))]
+#[serde(default)]
 pub struct Udp {
     /// Number of configured UDP ports (`udp_ports`).
     pub ports: u64,
@@ -163,8 +161,9 @@ pub struct Udp {
 
 /// The size and counters of the stick table. On a standalone node, counters begin when the node
 /// starts. In a cluster, they cover the whole cluster, except `hits` and `refusals`.
-#[derive(Clone, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(ToSchema))]
+#[serde(default)]
 pub struct Sticks {
     /// Number of sticks, including expired sticks that have not been removed yet.
     pub entries: u64,
@@ -193,8 +192,9 @@ pub struct Sticks {
 
 /// The results of configuration reloads since the node started. An upgrade does not reset the
 /// counters.
-#[derive(Clone, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(ToSchema))]
+#[serde(default)]
 pub struct Reloads {
     /// Number of successful reloads, including reloads that changed nothing.
     pub succeeded: u64,
@@ -216,8 +216,9 @@ pub struct Reloads {
 
 /// The results of saving the stick table to disk since the node started. In a cluster, the counters
 /// stay 0, because the Raft log stores the sticks.
-#[derive(Clone, Debug, Default, PartialEq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(ToSchema))]
+#[serde(default)]
 pub struct Saves {
     /// Number of successful saves of the stick table.
     pub succeeded: u64,
@@ -240,6 +241,12 @@ impl Statistics {
         let sources = &self.sources;
         let generation = sources.proxy.in_force();
         let cluster = sources.cluster.as_ref();
+        let ended = End::ALL.into_iter().zip(sources.proxy.ends());
+        let failed = ended.filter(|(end, _)| end.is_refusal());
+        let holders = self.virtual_ips().into_iter();
+        let (virtual_ips, virtual_ips_elsewhere) = holders
+            .map(|(ip, it)| ((ip.to_string(), it.is_here), (ip.to_string(), it.others)))
+            .unzip();
         Overview {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             node: cluster.map(|cluster| cluster.id()),
@@ -253,23 +260,9 @@ impl Statistics {
             saves: self.saves(),
             process: Process::now(),
             links: links(),
-        }
-    }
-
-    pub(in crate::stats) fn node_overview(&self) -> NodeOverview {
-        let ended = End::ALL.into_iter().zip(self.sources.proxy.ends());
-        let holders = self.virtual_ips().into_iter();
-        let (virtual_ips, virtual_ips_elsewhere) = holders
-            .map(|(ip, it)| ((ip.to_string(), it.is_here), (ip.to_string(), it.others)))
-            .unzip();
-        NodeOverview {
-            overview: self.overview(),
             host: self.own_host(),
-            witness: self.sources.proxy.in_force().config.is_witness,
-            failed: ended
-                .filter(|(end, _)| end.is_refusal())
-                .map(|(_, count)| count)
-                .sum(),
+            witness: generation.config.is_witness,
+            failed: failed.map(|(_, count)| count).sum(),
             virtual_ips,
             virtual_ips_elsewhere,
         }
@@ -312,6 +305,7 @@ impl Statistics {
             buffer_limit_reached: totals.buffer_pressure,
             clients_tracked: proxy.clients_tracked(),
             client_rates_forgotten: proxy.client_rates_forgotten(),
+            keys_missing: proxy.keys_missing(),
         }
     }
 

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use tcpffee_raft::driver::{Status, boot_time};
 use tcpffee_raft::ids::{NodeId, NodeTime};
 #[cfg(test)]
@@ -10,7 +10,7 @@ use utoipa::ToSchema;
 
 use super::Statistics;
 use super::raft::Member;
-use crate::cluster::peer_hosts;
+use crate::cluster::{node_id, peer_hosts};
 use crate::stats::request::Request;
 use crate::stats::response::Response;
 #[cfg(test)]
@@ -22,22 +22,25 @@ use crate::stick_table::replicated::agreed::Agreed;
 /// Returns the configured peers and the cluster's members, sorted by id, with their progress in
 /// both Raft groups.
 #[cfg_attr(test, utoipa::path(get, path = "/api/v1/peers", tag = "cluster",
-    responses((status = 200, description = "The nodes; none for a standalone node", body = Nodes), Refused, Busy)))]
+    responses((status = 200, description = "The nodes; none for a standalone node", body = Peers), Refused, Busy)))]
 pub fn peers(request: &Request<'_>) -> Result<Response, Response> {
     request.expect_no_query()?;
-    Ok(Response::json(&request.statistics.nodes()))
+    Ok(Response::json(&request.statistics.peers()))
 }
 
 /// The list of the cluster's nodes. It is empty for a standalone node.
-#[derive(Clone, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(ToSchema))]
+#[serde(default)]
 pub struct Peers {
     /// The configured peers and the cluster's members, including this node, sorted by id.
     pub peers: Vec<Peer>,
 }
 
 /// The state of one node of the cluster, from the point of view of the node that responds.
-#[derive(Clone, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(ToSchema))]
+#[serde(default)]
 pub struct Peer {
     /// The peer's node id, a MAC address.
     pub node: String,
@@ -66,25 +69,9 @@ pub struct Peer {
     pub stick_table: Member,
     /// The peer's state in the Raft group of the health checks.
     pub healthchecks: Member,
-}
-
-/// The list of the cluster's nodes. It is empty for a standalone node.
-#[derive(Debug, Serialize)]
-#[cfg_attr(test, derive(ToSchema), schema(as = Peers))]
-pub(in crate::stats) struct Nodes {
-    /// The configured peers and the cluster's members, including this node, sorted by id.
-    peers: Vec<PeerWithRole>,
-}
-
-/// The state of one node of the cluster, and whether that node is a witness.
-#[derive(Debug, Serialize)]
-#[cfg_attr(test, derive(ToSchema))]
-struct PeerWithRole {
-    #[serde(flatten)]
-    peer: Peer,
     /// Whether this node's configuration marks the peer as a witness, which takes part in Raft but
     /// serves no clients.
-    witness: bool,
+    pub witness: bool,
 }
 
 /// The host name or address of each configured peer, including this node.
@@ -96,30 +83,16 @@ impl Statistics {
         let Some(cluster) = &self.sources.cluster else {
             return Peers { peers: Vec::new() };
         };
+        let peers = &self.sources.proxy.in_force().config.peers;
+        let witnesses = peers.iter().filter(|it| it.witness);
         Peers::new(
             &cluster.stick_table.status(),
             &cluster.healthchecks.status(),
             &cluster.node.replica().peek_agreed(),
-            &self.host_names(),
+            &peer_hosts(peers),
+            &witnesses.map(|it| node_id(it.mac_address)).collect(),
             boot_time(),
         )
-    }
-
-    /// Returns [`Statistics::peers`] in the form of `/api/v1/peers`, which adds whether each node
-    /// is a witness.
-    pub(in crate::stats) fn nodes(&self) -> Nodes {
-        let generation = self.sources.proxy.in_force();
-        let with_role = |peer: Peer| {
-            let witness = generation
-                .config
-                .peers
-                .iter()
-                .any(|it| it.witness && it.mac_address.to_string() == peer.node);
-            PeerWithRole { peer, witness }
-        };
-        Nodes {
-            peers: self.peers().peers.into_iter().map(with_role).collect(),
-        }
     }
 
     pub(super) fn own_host(&self) -> Option<String> {
@@ -138,6 +111,7 @@ impl Peers {
         checks: &Status,
         agreed: &Agreed,
         hosts: &HostNames,
+        witnesses: &BTreeSet<NodeId>,
         now: NodeTime,
     ) -> Peers {
         let mut ids: BTreeSet<NodeId> = hosts.keys().copied().collect();
@@ -164,6 +138,7 @@ impl Peers {
                 has_session: member.is_some_and(|member| member.is_registered),
                 stick_table,
                 healthchecks,
+                witness: witnesses.contains(&id),
             }
         };
         Peers {
@@ -185,7 +160,15 @@ mod tests {
             learners: vec![NodeId(9)],
             ..leader()
         };
-        let peers = Peers::new(&leader(), &checks, &Agreed::default(), &hosts, NOW).peers;
+        let peers = Peers::new(
+            &leader(),
+            &checks,
+            &Agreed::default(),
+            &hosts,
+            &[NodeId(2)].into(),
+            NOW,
+        )
+        .peers;
         let ids: Vec<&str> = peers.iter().map(|peer| peer.node.as_str()).collect();
         let expected = [1, 2, 3, 8, 9].map(|id| format!("00:00:00:00:00:0{id}"));
         assert_eq!(ids, expected);
@@ -194,6 +177,7 @@ mod tests {
         };
         assert!(own.own && own.connected && own.configured && !own.present);
         assert_eq!(own.host.as_deref(), Some("a.example"));
+        assert!(second.witness && !own.witness);
         assert_eq!(second.version, Some(1));
         assert!(!third.connected && third.conflict.is_some() && !third.configured);
         assert!(!eighth.stick_table.belongs && eighth.configured);

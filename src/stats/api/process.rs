@@ -5,7 +5,7 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use rustix::process::{Resource, getrlimit};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 #[cfg(test)]
 use utoipa::ToSchema;
 
@@ -18,8 +18,9 @@ const TICKS_PER_SECOND: f64 = 100.0;
 const COUNT_LIFETIME: Duration = Duration::from_secs(1);
 
 /// The resource usage of the process. A value that cannot be read is 0.
-#[derive(Clone, Debug, Default, PartialEq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(ToSchema))]
+#[serde(default)]
 pub struct Process {
     /// The process id.
     pub pid: u32,

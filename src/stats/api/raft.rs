@@ -1,6 +1,6 @@
 //! Serves `/api/v1/raft`, which shows the state of this node's two Raft groups.
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use tcpffee_raft::core::{PeerProgress, Role};
 use tcpffee_raft::driver::{Status, Trouble, boot_time};
 use tcpffee_raft::ids::{NodeId, NodeTime};
@@ -29,8 +29,9 @@ pub fn raft(request: &Request<'_>) -> Result<Response, Response> {
 }
 
 /// The state of this node's two Raft groups. All fields are null for a standalone node.
-#[derive(Clone, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(ToSchema))]
+#[serde(default)]
 pub struct Raft {
     /// The Raft group that replicates the stick table.
     pub stick_table: Option<RaftGroup>,
@@ -41,8 +42,9 @@ pub struct Raft {
 }
 
 /// The state of one Raft group, from this node's point of view.
-#[derive(Clone, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(ToSchema))]
+#[serde(default)]
 pub struct RaftGroup {
     /// The cluster's id; null before this node belongs to a cluster.
     pub cluster: Option<String>,
@@ -105,13 +107,14 @@ pub struct RaftGroup {
 }
 
 /// The role of a node in a Raft group.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum RaftRole {
     /// The node is the leader.
     Leader,
     /// The node follows the leader, and has a vote.
+    #[default]
     Follower,
     /// The node is a candidate in an election.
     Candidate,
@@ -120,8 +123,9 @@ pub enum RaftRole {
 }
 
 /// This node's counters for one Raft group, since the process started.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(ToSchema))]
+#[serde(default)]
 pub struct RaftCounts {
     /// Number of elections that this node has won.
     pub elections_won: u64,
@@ -154,8 +158,9 @@ pub struct RaftCounts {
 }
 
 /// A node with which this node cannot connect, because one side rejects the other.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(ToSchema))]
+#[serde(default)]
 pub struct Conflict {
     /// The other node's id, a MAC address.
     pub node: String,
@@ -167,8 +172,9 @@ pub struct Conflict {
 
 /// The state of one node in a Raft group. The fields about replication progress are null unless the
 /// responding node is the leader.
-#[derive(Clone, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(ToSchema))]
+#[serde(default)]
 pub struct Member {
     /// The member's node id, a MAC address.
     pub node: String,
@@ -208,7 +214,7 @@ pub struct Member {
 }
 
 /// How a leader sends log entries to a member.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum RaftFlow {
@@ -221,8 +227,9 @@ pub enum RaftFlow {
 }
 
 /// A connection between a peer and this node.
-#[derive(Clone, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(ToSchema))]
+#[serde(default)]
 pub struct Link {
     /// Whether the connection carries Raft messages or proposals.
     pub purpose: LinkPurpose,
@@ -247,38 +254,60 @@ pub struct Link {
 }
 
 /// What a connection between nodes carries.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum LinkPurpose {
     /// The connection carries Raft messages.
+    #[default]
     Logs,
     /// The connection carries proposals to the leader, and the leader's replies.
     Proposals,
 }
 
 /// Which side opens a connection between two nodes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum LinkDirection {
     /// This node opens the connection.
+    #[default]
     Outgoing,
     /// The peer opens the connection.
     Incoming,
 }
 
 /// The state of a connection between nodes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum LinkState {
     /// There is no connection.
+    #[default]
     Down,
     /// The connection is being established.
     Connecting,
     /// The connection is established.
     Connected,
+}
+
+impl RaftRole {
+    pub const ALL: [RaftRole; 4] = [
+        RaftRole::Leader,
+        RaftRole::Follower,
+        RaftRole::Candidate,
+        RaftRole::Learner,
+    ];
+
+    /// Returns the role's name in the API.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            RaftRole::Leader => "leader",
+            RaftRole::Follower => "follower",
+            RaftRole::Candidate => "candidate",
+            RaftRole::Learner => "learner",
+        }
+    }
 }
 
 impl Statistics {

@@ -1,12 +1,11 @@
 //! Serves `/api/v1/services`, which shows a summary of each service.
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 #[cfg(test)]
 use utoipa::ToSchema;
 
 use super::Statistics;
 use super::health::is_failing;
-use super::overview::Totals;
 use crate::groups::Status;
 use crate::net::address::Port;
 use crate::stats::request::Request;
@@ -26,39 +25,28 @@ pub(in crate::stats) fn services(request: &Request<'_>) -> Result<Response, Resp
 }
 
 /// A service, with totals across its groups.
-#[derive(Debug, Default, Serialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(test, derive(ToSchema))]
-pub(in crate::stats) struct ServiceSummary {
+#[serde(default)]
+pub struct ServiceSummary {
     /// The service's name; null for the service at the top level of the configuration file.
     pub name: Option<String>,
     /// The ports on which the service listens.
     #[cfg_attr(test, schema(example = "21, 30000-30099, udp/53"))]
-    ports: String,
+    pub ports: String,
     /// Number of groups in the service.
     pub groups: u64,
     /// Number of the service's groups that are Up.
     pub groups_up: u64,
     /// Number of the service's groups whose server is failing, whatever the group's status. A
     /// server is failing if it fails its health checks, or a recent connect to it has failed.
-    groups_failing: u64,
+    pub groups_failing: u64,
     /// Number of sticks that point to the service's groups.
-    sticks: u64,
+    pub sticks: u64,
     /// Number of the service's open connections and UDP sessions on this node.
-    connections: u64,
+    pub connections: u64,
     /// Whether each of the service's ports has a group that is Up.
-    takes_new_clients: bool,
-}
-
-/// Builds a summary from node-wide totals, as if all groups belonged to the unnamed top-level
-/// service.
-impl From<&Totals> for ServiceSummary {
-    fn from(totals: &Totals) -> ServiceSummary {
-        ServiceSummary {
-            groups: totals.groups,
-            groups_up: totals.groups_up,
-            ..ServiceSummary::default()
-        }
-    }
+    pub takes_new_clients: bool,
 }
 
 impl Statistics {

@@ -1,6 +1,6 @@
 //! Serves `/api/v1/stick_table`, which shows the group of each known client.
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 #[cfg(test)]
 use utoipa::ToSchema;
 
@@ -99,8 +99,9 @@ pub struct StickPage {
 }
 
 /// A stick: a remembered client with its group.
-#[derive(Clone, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(ToSchema))]
+#[serde(default)]
 pub struct Stick {
     /// The client's key: its address, then a slash and the part taken from its first message
     /// (`slice`), if there is one. In a named service, the key begins with the service's name and

@@ -32,6 +32,7 @@ pub(super) struct Holders {
 }
 
 /// A virtual IP, as the metrics show it.
+#[derive(Clone, Debug)]
 pub(in crate::stats) struct VirtualIpState {
     pub address: String,
     /// Whether this node holds the address.

@@ -11,13 +11,8 @@ const RAFT: &[Metric<RaftGroup>] = &[
         "tcpffee_raft_role",
         "1 for this node's current role in a Raft group, 0 for the other roles.",
         |group, out| {
-            for (role, name) in [
-                (RaftRole::Leader, "leader"),
-                (RaftRole::Follower, "follower"),
-                (RaftRole::Candidate, "candidate"),
-                (RaftRole::Learner, "learner"),
-            ] {
-                out.add(&[("role", name)], group.role == role);
+            for role in RaftRole::ALL {
+                out.add(&[("role", role.as_str())], group.role == role);
             }
         },
     ),

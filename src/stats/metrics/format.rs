@@ -18,6 +18,9 @@ const MAX_LABEL_CHARS: usize = 512;
 /// The labels of a series, as pairs of name and value.
 pub type Labels<'a> = &'a [(&'a str, &'a str)];
 
+/// Extra labels, by the id of the group or node that they describe.
+pub type Names = HashMap<String, Vec<(&'static str, String)>>;
+
 /// The definition of a metric: its type, name and help text, and a function that reads its series
 /// from a `T`.
 pub struct Metric<T: 'static> {
@@ -107,7 +110,7 @@ pub struct Text {
     left_out: Vec<(&'static str, usize)>,
     /// Extra labels with readable names, such as `name` or `host`. They are added to each series
     /// whose `group` or `member` label equals the map's key.
-    pub names: HashMap<String, Vec<(&'static str, String)>>,
+    pub names: Names,
 }
 
 impl Text {

@@ -2,40 +2,30 @@
 
 use super::Snapshot;
 use super::format::{MAX_SERIES, Metric, OTHER, Series, Text, counter, gauge, histogram};
-use crate::config::GroupId;
 use crate::groups::Status;
 use crate::proxy::{End, GroupTraffic};
-use crate::stats::api::Statistics;
 use crate::stats::api::groups::Group;
-use crate::stats::api::health::is_failing;
 use crate::stats::api::services::ServiceSummary;
 
 /// The value of the label `group` for connections that ended before they got a group.
 const NO_GROUP: &str = "none";
 
-pub(super) const SERVICES: &[Metric<Vec<ServiceSummary>>] = &[
+const GROUPS: &[Metric<Snapshot>] = &[
     gauge(
         "tcpffee_service_groups",
         "Groups of a service; the top-level service has an empty label.",
-        |services, out| by_service(services, out, |it| it.groups),
+        |node, out| by_service(node, out, |it| it.groups),
     ),
     gauge(
         "tcpffee_service_groups_up",
         "Groups of a service that are Up.",
-        |services, out| by_service(services, out, |it| it.groups_up),
+        |node, out| by_service(node, out, |it| it.groups_up),
     ),
-];
-
-/// A value for each group id.
-type ByGroup = Vec<([String; 1], u64)>;
-
-pub(super) const FAILING: &[Metric<ByGroup>] = &[gauge(
-    "tcpffee_group_failing",
-    "Whether a group is shown as Failing: its checks keep it out, or its server refuses clients, hangs up or is silent.",
-    |series, out| out.limited(MAX_SERIES, ["group"], &[], series, None),
-)];
-
-const GROUPS: &[Metric<Snapshot>] = &[
+    gauge(
+        "tcpffee_group_failing",
+        "Whether a group is shown as Failing: its checks keep it out, or its server refuses clients, hangs up or is silent.",
+        |node, out| by_group(node, out, |group| Some(group.failing.into())),
+    ),
     gauge(
         "tcpffee_group_status",
         "1 for a group's current status, 0 for the other statuses.",
@@ -135,20 +125,6 @@ const TRAFFIC: &[Metric<GroupTraffic>] = &[
     ),
 ];
 
-/// Returns the series of [`FAILING`]. A snapshot alone does not show failures, so all values are 0
-/// without `statistics`.
-pub(super) fn failing(node: &Snapshot, statistics: Option<&Statistics>) -> ByGroup {
-    let running = statistics.map(|it| (it.sources.proxy.in_force(), it.sources.clock.now()));
-    let series = node.groups.iter().map(|group| {
-        let fails = running.as_ref().is_some_and(|(generation, now)| {
-            let found = generation.groups.get(GroupId(group.id));
-            found.is_some_and(|it| is_failing(it, *now))
-        });
-        ([group.id.to_string()], u64::from(fails))
-    });
-    series.collect()
-}
-
 pub fn write(node: &Snapshot, text: &mut Text) {
     text.write_one(GROUPS, node);
     let others = others(node);
@@ -186,12 +162,8 @@ fn others(node: &Snapshot) -> GroupTraffic {
     sum
 }
 
-fn by_service(
-    services: &[ServiceSummary],
-    out: &mut Series<'_>,
-    value: fn(&ServiceSummary) -> u64,
-) {
-    for service in services {
+fn by_service(node: &Snapshot, out: &mut Series<'_>, value: fn(&ServiceSummary) -> u64) {
+    for service in &node.services {
         out.add(
             &[("service", service.name.as_deref().unwrap_or_default())],
             value(service),

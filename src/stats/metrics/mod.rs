@@ -14,6 +14,7 @@ mod node; // metrics of the proxy, the stick table and the process
 mod tests;
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 
 use super::api::Statistics;
 use super::api::groups::Group;
@@ -21,6 +22,8 @@ use super::api::health::HealthStatus;
 use super::api::healthchecks::Check;
 use super::api::overview::Overview;
 use super::api::raft::Raft;
+use super::api::services::ServiceSummary;
+use super::api::virtual_ips::VirtualIpState;
 use super::request::Request;
 use super::response::Response;
 #[cfg(test)]
@@ -28,8 +31,8 @@ use super::spec::document::{Busy, Refused};
 use crate::health::Durations;
 use crate::net::address::Port;
 use crate::proxy::generation::Generation;
-use crate::proxy::{End, GroupTraffic, PortTraffic, View};
-use format::Text;
+use crate::proxy::{End, GroupTraffic, PortTraffic};
+use format::{Names, Text};
 
 /// Returns the metrics for Prometheus
 #[cfg_attr(test, utoipa::path(get, path = "/metrics", tag = "node",
@@ -39,19 +42,26 @@ use format::Text;
         Refused, Busy)))]
 pub(super) fn metrics(request: &Request<'_>) -> Result<Response, Response> {
     request.expect_no_query()?;
-    let is_ready = request.statistics.decide_ready().ready;
-    let text = Snapshot::take(request.statistics).text(is_ready, Some(request.statistics));
+    let text = Snapshot::take(request.statistics).to_text();
     let content_type = "text/plain; version=0.0.4; charset=utf-8";
     Ok(Response::ok(content_type, text.into_bytes()))
 }
 
 /// A copy of the statistics, taken at one moment, from which the metrics are read.
 #[derive(Clone, Debug)]
-pub struct Snapshot {
+struct Snapshot {
     /// The node's totals, as `/api/v1/` shows them.
     pub overview: Overview,
     /// Whether `/api/v1/health` reports the node as healthy.
     pub is_healthy: bool,
+    /// Whether `/api/v1/ready` reports that the node should get traffic.
+    pub is_ready: bool,
+    /// The number of sessions that a crash has left behind, for each action that this node took.
+    pub lost_sessions: [(&'static str, u64); 3],
+    /// The virtual IPs of the cluster.
+    pub virtual_ips: Vec<VirtualIpState>,
+    /// The services, as `/api/v1/services` shows them.
+    pub services: Vec<ServiceSummary>,
     /// The connection counters of each listening port. The entry
     /// [`OTHER_PORT`](crate::proxy::OTHER_PORT) holds the sum for all ports that are not counted
     /// separately.
@@ -69,15 +79,27 @@ pub struct Snapshot {
     pub check_durations: Durations,
     /// The state of the Raft groups, as `/api/v1/raft` shows it.
     pub raft: Raft,
+    /// The labels that give groups and nodes readable names.
+    pub names: Names,
 }
 
 impl Snapshot {
     fn take(statistics: &Statistics) -> Snapshot {
         let proxy = &statistics.sources.proxy;
         let generation = proxy.in_force();
+        let recovered = &proxy.lasting().recovered;
         Snapshot {
+            is_ready: statistics.decide_ready().ready,
             overview: statistics.overview(),
             is_healthy: statistics.health().status == HealthStatus::Ok,
+            lost_sessions: [
+                ("reset_at_client", &recovered.reset_at_client),
+                ("reset_at_server", &recovered.reset_at_server),
+                ("continued", &recovered.continued),
+            ]
+            .map(|(action, count)| (action, count.load(Ordering::Relaxed))),
+            virtual_ips: statistics.virtual_ip_states(),
+            services: statistics.services(),
             ports: proxy.ports(),
             ended_without_group: End::ALL.map(|end| proxy.ended_without_group(end)),
             groups: statistics.group_counts(&generation),
@@ -85,36 +107,15 @@ impl Snapshot {
             checks: statistics.check_counts(),
             check_durations: statistics.sources.health.durations(),
             raft: statistics.raft(),
+            names: names(&generation),
         }
     }
 
-    /// Returns the metrics in Prometheus' text format. A snapshot does not contain the node's
-    /// readiness, so `tcpffee_ready` gets the value of `is_healthy`.
-    pub fn to_text(&self) -> String {
-        self.text(self.is_healthy, None)
-    }
-
-    fn text(&self, is_ready: bool, statistics: Option<&Statistics>) -> String {
+    /// Returns the metrics in Prometheus' text format.
+    fn to_text(&self) -> String {
         let mut text = Text::default();
-        let proxy = statistics.map(|it| &it.sources.proxy);
-        text.names
-            .extend(proxy.iter().flat_map(|it| names(&it.in_force())));
-        let services = statistics.map_or_else(
-            || vec![(&self.overview.totals).into()],
-            Statistics::services,
-        );
-        text.write_one(node::READY, &is_ready);
+        text.names.clone_from(&self.names);
         text.write_one(node::METRICS, self);
-        text.write_one(node::KEYS_MISSING, &proxy.map_or(0, View::keys_missing));
-        text.write_one(
-            node::LOST_SESSIONS,
-            proxy.map_or(&Default::default(), |it| &it.lasting().recovered),
-        );
-        let virtual_ips = statistics.map(Statistics::virtual_ip_states);
-        text.write_one(node::VIRTUAL_IPS, &virtual_ips.unwrap_or_default());
-        text.write_one(groups::SERVICES, &services);
-        let failing = groups::failing(self, statistics);
-        text.write_one(groups::FAILING, &failing);
         groups::write(self, &mut text);
         text.write_one(checks::METRICS, self);
         cluster::write(&self.raft, &mut text);
@@ -124,7 +125,7 @@ impl Snapshot {
 
 /// Returns the extra labels for [`Text::names`]: the name and service of each group, and the host
 /// of each peer.
-fn names(generation: &Generation) -> Vec<(String, Vec<(&'static str, String)>)> {
+fn names(generation: &Generation) -> Names {
     let groups = generation.groups.iter().map(|group| {
         let name = group.name.clone().filter(|_| !group.settings.is_numbered());
         let labels = [

@@ -1,22 +1,18 @@
 //! Defines the node-wide metrics of the proxy, the stick table and the process.
 
-use std::sync::atomic::Ordering;
 use std::time::SystemTime;
 
 use super::Snapshot;
 use super::format::{MAX_SERIES, Metric, Series, counter, gauge};
-use crate::proxy::lasting::Recovered;
 use crate::proxy::{OTHER_PORT, PortTraffic};
-use crate::stats::api::virtual_ips::VirtualIpState;
 use crate::util::event_log::Timestamp;
 
-pub const READY: &[Metric<bool>] = &[gauge(
-    "tcpffee_ready",
-    "Whether this node should get traffic (/api/v1/ready).",
-    |is_ready, out| out.value(*is_ready),
-)];
-
 pub const METRICS: &[Metric<Snapshot>] = &[
+    gauge(
+        "tcpffee_ready",
+        "Whether this node should get traffic (/api/v1/ready).",
+        |node, out| out.value(node.is_ready),
+    ),
     gauge(
         "tcpffee_build_info",
         "Always 1; the label has the program's version.",
@@ -237,6 +233,40 @@ pub const METRICS: &[Metric<Snapshot>] = &[
         "Unix time at which the process started.",
         |node, out| out.value(unix_seconds(node.overview.started)),
     ),
+    counter(
+        "tcpffee_keys_missing_total",
+        "Connections and UDP sessions whose first message had no key. The client's address was used \
+         instead.",
+        |node, out| out.value(node.overview.totals.keys_missing),
+    ),
+    counter(
+        "tcpffee_lost_sessions_total",
+        "Sessions left behind by a dead node or crashed process, by action. A TCP connection counts \
+         twice if tcpffee resets both its ends.",
+        |node, out| {
+            for (action, count) in node.lost_sessions {
+                out.add(&[("action", action)], count);
+            }
+        },
+    ),
+    gauge(
+        "tcpffee_virtual_ip_held",
+        "Whether this node holds a virtual IP of its cluster.",
+        |node, out| {
+            for ip in &node.virtual_ips {
+                out.add(&[("address", &ip.address)], ip.is_held);
+            }
+        },
+    ),
+    gauge(
+        "tcpffee_virtual_ip_unheld",
+        "Whether no node has held a virtual IP for 10 s, although all proxies answer.",
+        |node, out| {
+            for ip in &node.virtual_ips {
+                out.add(&[("address", &ip.address)], ip.is_unheld);
+            }
+        },
+    ),
 ];
 
 fn by_port(node: &Snapshot, out: &mut Series<'_>, value: fn(&PortTraffic) -> u64) {
@@ -252,46 +282,3 @@ fn unix_seconds(time: Timestamp) -> f64 {
     let since_1970 = time.0.duration_since(SystemTime::UNIX_EPOCH);
     since_1970.unwrap_or_default().as_secs_f64()
 }
-
-pub(super) const KEYS_MISSING: &[Metric<u64>] = &[counter(
-    "tcpffee_keys_missing_total",
-    "Connections and UDP sessions whose first message had no key. The client's address was used \
-     instead.",
-    |&count, out| out.value(count),
-)];
-
-pub(super) const LOST_SESSIONS: &[Metric<Recovered>] = &[counter(
-    "tcpffee_lost_sessions_total",
-    "Sessions left behind by a dead node or crashed process, by action. A TCP connection counts \
-     twice if tcpffee resets both its ends.",
-    |counts, out| {
-        for (action, count) in [
-            ("reset_at_client", &counts.reset_at_client),
-            ("reset_at_server", &counts.reset_at_server),
-            ("continued", &counts.continued),
-        ] {
-            out.add(&[("action", action)], count.load(Ordering::Relaxed));
-        }
-    },
-)];
-
-pub(super) const VIRTUAL_IPS: &[Metric<Vec<VirtualIpState>>] = &[
-    gauge(
-        "tcpffee_virtual_ip_held",
-        "Whether this node holds a virtual IP of its cluster.",
-        |ips, out| {
-            for ip in ips {
-                out.add(&[("address", &ip.address)], ip.is_held);
-            }
-        },
-    ),
-    gauge(
-        "tcpffee_virtual_ip_unheld",
-        "Whether no node has held a virtual IP for 10 s, although all proxies answer.",
-        |ips, out| {
-            for ip in ips {
-                out.add(&[("address", &ip.address)], ip.is_unheld);
-            }
-        },
-    ),
-];

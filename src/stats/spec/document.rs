@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use utoipa::openapi::response::Response;
-use utoipa::openapi::{ContentBuilder, Ref, RefOr, ResponseBuilder};
-use utoipa::{IntoResponses, OpenApi};
+use utoipa::openapi::{ContentBuilder, Ref, RefOr, ResponseBuilder, Schema};
+use utoipa::{IntoResponses, Modify, OpenApi};
 
 use crate::stats::api::{
     config, connections, events, explain, failures, groups, health, healthchecks, overview, peers,
@@ -43,6 +43,7 @@ use crate::stats::{metrics, spec};
         spec::specification,
     ),
     components(schemas(Problem)),
+    modifiers(&WithoutDefaults),
     tags(
         (name = "node", description = "The node as a whole"),
         (name = "groups", description = "Server groups and their health checks"),
@@ -51,6 +52,45 @@ use crate::stats::{metrics, spec};
     ),
 )]
 struct Document;
+
+/// Removes the effect of `serde(default)` from the schemas. That attribute only lets commands read an
+/// older process; a response has every field that is no `Option`.
+struct WithoutDefaults;
+
+impl Modify for WithoutDefaults {
+    fn modify(&self, document: &mut utoipa::openapi::OpenApi) {
+        for schema in document
+            .components
+            .iter_mut()
+            .flat_map(|it| it.schemas.values_mut())
+        {
+            let RefOr::T(Schema::Object(object)) = schema else {
+                continue;
+            };
+            for (name, field) in &mut object.properties {
+                remove_default(field);
+                let shape = serde_json::to_value(&*field).unwrap();
+                let is_option = shape["type"].is_array() || shape["oneOf"].is_array();
+                if !is_option && !object.required.contains(name) {
+                    object.required.push(name.clone());
+                }
+            }
+        }
+    }
+}
+
+fn remove_default(schema: &mut RefOr<Schema>) {
+    match schema {
+        RefOr::Ref(it) => it.default = None,
+        RefOr::T(Schema::Object(it)) => it.default = None,
+        RefOr::T(Schema::Array(it)) => it.default = None,
+        RefOr::T(Schema::OneOf(it)) => {
+            it.default = None;
+            it.items.iter_mut().for_each(remove_default);
+        }
+        RefOr::T(_) => {}
+    }
+}
 
 /// Describes for OpenAPI the 4xx error responses that every path can return.
 pub enum Refused {}

@@ -1,6 +1,6 @@
 //! Lists the groups that a client has left.
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 #[cfg(test)]
 use utoipa::ToSchema;
 
@@ -11,20 +11,21 @@ use crate::stick_table::{ClientIp, Key, KeyRef, history};
 use crate::util::event_log::Timestamp;
 
 /// A group that a client has left.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(test, derive(ToSchema))]
-pub(super) struct FormerGroup {
+#[serde(default)]
+pub struct FormerGroup {
     /// When the client left the group.
     #[cfg_attr(test, schema(value_type = String, format = DateTime))]
-    time: Timestamp,
+    pub time: Timestamp,
     /// Seconds since the client left the group.
-    ago_seconds: f64,
+    pub ago_seconds: f64,
     /// The client's key. A part taken from the client's first message is cut to 128 bytes.
-    key: String,
+    pub key: String,
     /// The group, named as in messages, such as `group 1 (birch)`.
-    group: String,
+    pub group: String,
     /// A readable description of why the client left the group.
-    cause: String,
+    pub cause: String,
 }
 
 impl Forecaster<'_> {

@@ -3,7 +3,7 @@
 
 mod advice; // suggests a remedy for each kind of failed connection
 mod forecast; // predicts what would happen to a new connection
-mod history; // lists the groups that the client has left
+pub mod history; // lists the groups that the client has left
 mod keys; // finds the client's keys and sticks
 mod question; // parses which client, services and ports the request is about
 mod routing; // predicts the group of an admitted client
@@ -12,7 +12,7 @@ mod tests;
 
 use std::time::Duration;
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 #[cfg(test)]
 use utoipa::ToSchema;
 
@@ -72,49 +72,51 @@ pub(in crate::stats) fn explain(request: &Request<'_>) -> Result<Response, Respo
 }
 
 /// An explanation of why a client can or cannot connect.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(test, derive(ToSchema))]
-pub(in crate::stats) struct Explanation {
+#[serde(default)]
+pub struct Explanation {
     /// The client's address or key, as given in the request.
-    client: String,
+    pub client: String,
     /// Notes on what this explanation does not cover.
-    notes: Vec<String>,
+    pub notes: Vec<String>,
     /// The explanation for each service. Services that the client has used come first.
-    services: Vec<ServiceExplanation>,
+    pub services: Vec<ServiceExplanation>,
 }
 
 /// The explanation for one client in one service.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(test, derive(ToSchema))]
-struct ServiceExplanation {
+#[serde(default)]
+pub struct ServiceExplanation {
     /// The service's name; null for the service at the top level of the configuration file.
-    service: Option<String>,
+    pub service: Option<String>,
     /// The listening ports that this explanation covers.
-    ports: String,
+    pub ports: String,
     /// What would happen to a new connection. If the ports have different outcomes, this is the
     /// worst outcome.
-    outcome: Outcome,
+    pub outcome: Outcome,
     /// Sentences that give the reasons for `outcome`.
-    now: Vec<String>,
+    pub now: Vec<String>,
     /// The client's sticks in this service, at most 5.
-    sticks: Vec<Stick>,
+    pub sticks: Vec<Stick>,
     /// The client's open connections on this node, at most 10.
-    connections: Vec<Connection>,
+    pub connections: Vec<Connection>,
     /// Number of the client's open connections that are omitted from `connections`.
-    connections_left_out: u64,
+    pub connections_left_out: u64,
     /// The client's most recent failed connections on this node, newest first.
-    failures: Vec<Failure>,
+    pub failures: Vec<Failure>,
     /// The groups that the client has left since this process started, newest first, at most 10.
-    history: Vec<FormerGroup>,
+    pub history: Vec<FormerGroup>,
     /// What the operator can do about the problem; empty if there is no advice.
-    advice: Vec<String>,
+    pub advice: Vec<String>,
 }
 
 /// What would happen to a new connection.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[cfg_attr(test, derive(ToSchema))]
 #[serde(rename_all = "lowercase")]
-enum Outcome {
+pub enum Outcome {
     /// No obstacle is known, so the connection should be served.
     #[default]
     Served,

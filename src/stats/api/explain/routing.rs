@@ -258,10 +258,8 @@ impl Forecaster<'_> {
         if cause == Cause::ConnectFailed {
             return;
         }
-        let out = exclusions(groups, port, key, now);
+        let out = exclusions(groups, port, key, now, |it| shown_status(it, now));
         for (group, why) in out.iter().take(MAX_GROUPS) {
-            let shown = format!("is {}:", shown_status(group, now));
-            let why = why.replacen(&format!("is {}:", group.status()), &shown, 1);
             forecast.note(format!("{} {why}", group.title()));
         }
         if out.len() > MAX_GROUPS {

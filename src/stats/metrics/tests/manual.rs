@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 use std::fmt::Write;
 use std::path::Path;
 
-use super::{Exposition, snapshot};
+use super::Exposition;
+use super::snapshot::named_snapshot;
 use crate::net::address::Port;
 use crate::proxy::PortTraffic;
 
@@ -63,7 +64,7 @@ alias, add the alias to `stats_hosts`.
 
 #[test]
 fn the_documentation_lists_every_metric() {
-    let mut snapshot = snapshot();
+    let mut snapshot = named_snapshot();
     // With so many ports, tcpffee_metrics_series_left_out has a series too.
     snapshot.ports = (0..3_000)
         .map(|port| (Port::Tcp(port), PortTraffic::default()))
@@ -72,22 +73,12 @@ fn the_documentation_lists_every_metric() {
     let mut page = HEAD.to_owned();
     page += "| metric | type | labels | meaning |\n| --- | --- | --- | --- |\n";
     for family in &exposition.families {
-        let mut labels: BTreeSet<&str> = exposition
+        let labels: BTreeSet<&str> = exposition
             .samples
             .iter()
             .filter(|sample| sample.family == family.name)
             .flat_map(|sample| sample.labels.iter().map(|(label, _)| label.as_str()))
             .collect();
-        // These labels come from a running process's configuration, which the snapshot lacks.
-        if labels.contains("group") {
-            labels.extend(["name", "service"]);
-        }
-        if labels.contains("member") {
-            labels.insert("host");
-        }
-        if family.name.starts_with("tcpffee_virtual_ip_") {
-            labels.insert("address");
-        }
         let labels: Vec<String> = labels.iter().map(|label| format!("`{label}`")).collect();
         writeln!(
             page,

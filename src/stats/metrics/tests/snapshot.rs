@@ -14,6 +14,8 @@ use crate::stats::api::healthchecks::{Check, CheckKind, CheckTarget};
 use crate::stats::api::overview::{Overview, Reloads, Saves, Sticks, Totals, Udp};
 use crate::stats::api::process::Process;
 use crate::stats::api::raft::{Conflict, Member, Raft, RaftCounts, RaftGroup, RaftRole};
+use crate::stats::api::services::ServiceSummary;
+use crate::stats::api::virtual_ips::VirtualIpState;
 use crate::stats::metrics::Snapshot;
 use crate::stick_table::replicated::node::NodeCounts;
 use crate::util::event_log::Timestamp;
@@ -36,6 +38,24 @@ pub fn snapshot() -> Snapshot {
     Snapshot {
         overview: overview(),
         is_healthy: true,
+        is_ready: false,
+        lost_sessions: [
+            ("reset_at_client", 32),
+            ("reset_at_server", 33),
+            ("continued", 34),
+        ],
+        virtual_ips: vec![VirtualIpState {
+            address: "192.0.2.100".to_owned(),
+            is_held: false,
+            is_unheld: true,
+        }],
+        services: vec![ServiceSummary {
+            name: Some("mail".to_owned()),
+            groups: 35,
+            groups_up: 36,
+            ..Default::default()
+        }],
+        names: Default::default(),
         ports: BTreeMap::from([
             (Port::Tcp(80), port(3, 30)),
             (Port::Tcp(443), port(2, 20)),
@@ -92,6 +112,7 @@ fn overview() -> Overview {
             buffer_limit_reached: 15,
             clients_tracked: 18,
             client_rates_forgotten: 19,
+            keys_missing: 37,
         },
         sticks: Sticks {
             entries: 41,
@@ -129,7 +150,7 @@ fn overview() -> Overview {
             threads: 65,
             cpu_seconds: 66.5,
         },
-        links: BTreeMap::new(),
+        ..Overview::default()
     }
 }
 
@@ -156,6 +177,7 @@ fn groups() -> Vec<Group> {
         queued: 48,
         slow_start_seconds: Some(49),
         connect_failures: BTreeMap::from([("192.0.2.1:80".to_owned(), 27)]),
+        failing: true,
         traffic,
         ..empty_group()
     };
@@ -166,29 +188,8 @@ fn groups() -> Vec<Group> {
 fn empty_group() -> Group {
     Group {
         id: 2,
-        name: None,
         status: Status::Draining,
-        reason: String::new(),
-        weight: 1,
-        slow_start_seconds_left: None,
-        backup: false,
-        targets: Vec::new(),
-        targets_left_out: 0,
-        sticks: 0,
-        connections: 0,
-        max_connections: None,
-        places_taken: None,
-        queued: 0,
-        connections_total: 0,
-        bytes_in: 0,
-        bytes_out: 0,
-        ended: BTreeMap::new(),
-        drained: false,
-        draining: None,
-        healthchecks: Vec::new(),
-        slow_start_seconds: None,
-        connect_failures: BTreeMap::new(),
-        traffic: GroupTraffic::default(),
+        ..Group::default()
     }
 }
 
@@ -342,5 +343,19 @@ fn raft_group() -> RaftGroup {
         },
         conflicts: vec![conflict],
         members: vec![member(1, None), member(2, Some(75))],
+    }
+}
+
+/// The same node, with names for its first group and for its peer.
+pub fn named_snapshot() -> Snapshot {
+    let group = vec![("name", "birch".to_owned()), ("service", "mail".to_owned())];
+    let peer = vec![("host", "b.example".to_owned())];
+    Snapshot {
+        names: [
+            ("1".to_owned(), group),
+            ("02:00:00:00:00:02".to_owned(), peer),
+        ]
+        .into(),
+        ..snapshot()
     }
 }

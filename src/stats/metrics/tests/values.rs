@@ -1,6 +1,7 @@
 //! Every value of the snapshot appears in its metric.
 
-use super::{Exposition, snapshot};
+use super::Exposition;
+use super::snapshot::{named_snapshot, snapshot};
 
 /// A series, by its name and labels, and its value.
 type Expected<'a> = (&'a str, &'a [(&'a str, &'a str)], f64);
@@ -12,6 +13,27 @@ fn every_metric_has_its_own_value() {
     let expected: &[Expected<'_>] = &[
         ("tcpffee_build_info", &[("version", "1.2.3")], 1.0),
         ("tcpffee_healthy", &[], 1.0),
+        ("tcpffee_ready", &[], 0.0),
+        ("tcpffee_keys_missing_total", &[], 37.0),
+        (
+            "tcpffee_lost_sessions_total",
+            &[("action", "continued")],
+            34.0,
+        ),
+        (
+            "tcpffee_virtual_ip_held",
+            &[("address", "192.0.2.100")],
+            0.0,
+        ),
+        (
+            "tcpffee_virtual_ip_unheld",
+            &[("address", "192.0.2.100")],
+            1.0,
+        ),
+        ("tcpffee_service_groups", &[("service", "mail")], 35.0),
+        ("tcpffee_service_groups_up", &[("service", "mail")], 36.0),
+        ("tcpffee_group_failing", &[("group", "1")], 1.0),
+        ("tcpffee_group_failing", &[("group", "2")], 0.0),
         ("tcpffee_accepting", &[], 1.0),
         ("tcpffee_configuration_generation", &[], 7.0),
         ("tcpffee_reloads_total", &[("outcome", "succeeded")], 6.0),
@@ -287,4 +309,17 @@ fn every_metric_of_a_cluster_has_its_own_value() {
     let present = [("member", "02:00:00:00:00:02")];
     let present = exposition.value("tcpffee_cluster_member_present", &present);
     assert_eq!(present, Some(1.0));
+}
+
+#[test]
+fn series_of_groups_and_nodes_carry_their_names() {
+    let exposition = Exposition::parse(&named_snapshot().to_text());
+    exposition.assert_is_sound();
+    let group = [("group", "1"), ("name", "birch"), ("service", "mail")];
+    assert_eq!(exposition.value("tcpffee_group_sticks", &group), Some(21.0));
+    let member = [("member", "02:00:00:00:00:02"), ("host", "b.example")];
+    assert_eq!(
+        exposition.value("tcpffee_cluster_member_present", &member),
+        Some(1.0)
+    );
 }
