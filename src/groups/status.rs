@@ -17,11 +17,12 @@ use crate::util::locks::Lock;
 
 /// The status of a group, which decides which clients it serves.
 // The variants are ordered from least to most severe, so `max` picks the most severe status.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema), schema(as = GroupStatus))]
 #[repr(u8)]
 pub enum Status {
     /// The group serves its clients and takes new clients.
+    #[default]
     Up = 0,
     /// The group serves the clients that it has, but takes no new clients.
     Draining = 1,

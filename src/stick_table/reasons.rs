@@ -41,12 +41,13 @@ pub(crate) fn why_no_group(
 
 /// Returns the groups of the client's service that this new client cannot get, each with a reason.
 /// The reason is worded to follow the group's name, such as "is a backup". The groups that match
-/// the client best by `clients` come first.
+/// the client best by `clients` come first. `shown_status` gives the word for a group that is not Up.
 pub(crate) fn exclusions<'g>(
     groups: &'g Groups,
     port: Port,
     key: KeyRef<'_>,
     now: Millis,
+    shown_status: impl Fn(&Group) -> String,
 ) -> Vec<(&'g Group, String)> {
     let ids = |groups: &[&Group]| groups.iter().map(|it| it.id).collect::<HashSet<_>>();
     let up = up_for(groups, port, key);
@@ -56,8 +57,8 @@ pub(crate) fn exclusions<'g>(
     let chosen = ids(&with_room(candidates));
     let why = |group: &Group| match (group.status(), group.failure_at(port)) {
         _ if fit(group, key) == Fit::ForOthers => "is reserved for other clients".to_owned(),
-        (status @ (Status::Draining | Status::Disabled), _) => {
-            format!("is {status}: {}", group.reason())
+        (Status::Draining | Status::Disabled, _) => {
+            format!("is {}: {}", shown_status(group), group.reason())
         }
         _ if !group.serves(port) => group.why_unserved(port),
         _ if !fitting.contains(&group.id) => {

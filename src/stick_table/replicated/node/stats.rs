@@ -23,6 +23,7 @@ macro_rules! counters {
         /// Event counts of a cluster node since its start.
         #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
         #[cfg_attr(test, derive(utoipa::ToSchema))]
+        #[serde(default)]
         pub struct NodeCounts {
             $($(#[$doc])* pub $name: u64,)*
         }
