@@ -90,7 +90,7 @@ fn start_from_file(
         Ok(own) => {
             // Read the file again now that this node's id is known, because a witness interprets
             // the file differently from a proxy.
-            environment.mac_address = own;
+            environment.id_by_host = own;
             loaded = config::read_at_start(&config_path, &environment)?;
         }
         Err(_) if wait.is_stopped => return Ok(None),

@@ -129,9 +129,6 @@ impl CertificateFiles {
             let keys = ["tls_cert_file"];
             tls.certificate = read.clone().map_err(|why| report(&keys, why)).ok();
         }
-        if let Some(http) = &mut check.http {
-            http.authorities.clone_from(&tls.authorities);
-        }
     }
 }
 

@@ -7,7 +7,7 @@ use std::fmt;
 use super::addresses::show_ports;
 use super::choices::Protocol;
 use super::group_settings::GroupSettings;
-use super::healthchecks::{HealthCheck, HttpCheck, KindOfCheck};
+use super::healthchecks::{CommandKeys, HealthCheck, HttpCheck, HttpTlsKeys, KindOfCheck};
 use super::key::TakesEffect;
 use super::peer_settings::PeerSettings;
 use super::portmap::show_targets;
@@ -71,12 +71,14 @@ fn service_settings(service: &ServiceSettings, except: &[&str]) -> Vec<Setting> 
 /// checksum of the contents, so a changed file appears as a changed setting.
 fn check_settings(path: &str, check: &HealthCheck) -> Vec<Setting> {
     let (mut settings, tls) = (check.settings(path), &check.tls);
-    let http = match check.kind() {
-        KindOfCheck::Http(http) => Some(http),
-        KindOfCheck::Tcp | KindOfCheck::Udp | KindOfCheck::Command(_) => None,
+    let (http, command) = match &check.kind {
+        KindOfCheck::Http(http) => (Some(http), None),
+        KindOfCheck::Command(command) => (None, Some(command.clone())),
+        KindOfCheck::Tcp | KindOfCheck::Udp => (None, None),
     };
+    settings.extend(CommandKeys { command }.settings(path));
     let has_http_name = |key: &str| {
-        let mut of_http = HttpCheck::KEYS.iter();
+        let mut of_http = HttpTlsKeys::KEYS.iter();
         of_http.any(|it| it.name().strip_prefix("http_") == Some(key))
     };
     settings.extend(tls.settings(path).into_iter().map(|setting| {
@@ -87,8 +89,13 @@ fn check_settings(path: &str, check: &HealthCheck) -> Vec<Setting> {
         }
     }));
     match http {
-        Some(http) => settings.extend(http.settings(path)),
-        None => settings.extend(HttpCheck::KEYS.iter().map(|key| Setting::none(path, key))),
+        Some(http) => {
+            settings.extend([http.settings(path), tls.as_http_keys().settings(path)].concat())
+        }
+        None => {
+            let keys = HttpCheck::KEYS.iter().chain(HttpTlsKeys::KEYS);
+            settings.extend(keys.map(|key| Setting::none(path, key)));
+        }
     }
     for setting in &mut settings {
         let contents = match (setting.key.name(), http) {
@@ -98,10 +105,6 @@ fn check_settings(path: &str, check: &HealthCheck) -> Vec<Setting> {
             ("tls_cert_file", _) => tls.certificate.as_ref().map(ToString::to_string),
             ("http_target", Some(http)) => {
                 setting.shown = http.shown_target();
-                None
-            }
-            ("rise", _) if check.rises_manually() => {
-                "manual".clone_into(&mut setting.shown);
                 None
             }
             _ => None,

@@ -49,9 +49,10 @@ pub struct Environment {
     pub stick_table_save_path: PathBuf,
     /// The directory for the Raft logs and snapshots (`TCPFFEE_RAFT_PATH`).
     pub raft_path: PathBuf,
-    /// This node's id among the `[[peers]]`, from `TCPFFEE_MAC_ADDRESS`. It is also set at startup
-    /// if the node finds its own entry by `host`.
+    /// The `mac_address` of this node's entry in `[[peers]]` (`TCPFFEE_MAC_ADDRESS`).
     pub mac_address: Option<MacAddress>,
+    /// This node's id, once the start has found its entry in `[[peers]]` by `host`. No variable sets it.
+    pub id_by_host: Option<MacAddress>,
     /// What identifies a client (`TCPFFEE_KEY_TYPE`). It applies only to the top level of the
     /// configuration file, and only if the top level has no `key`.
     pub key_type: KeyType,
@@ -96,6 +97,11 @@ impl Environment {
             })
         });
         self.warnings.extend(problems);
+    }
+
+    /// Returns this node's id, or `None` if the MAC addresses of its interfaces must identify the node.
+    pub fn own_id(&self) -> Option<MacAddress> {
+        self.mac_address.or(self.id_by_host)
     }
 
     /// Returns the path of this process's PID file.
@@ -204,6 +210,7 @@ impl Reader<'_> {
             stick_table_save_path: self.path_or_default(&STICK_TABLE_SAVE_PATH),
             raft_path: self.path_or_default(&RAFT_PATH),
             mac_address: self.mac_address(),
+            id_by_host: None,
             key_type: self.key_type().unwrap_or(KeyType::Ip),
             rust_log: self.text(&RUST_LOG).map(|(text, _)| text),
             warnings: Vec::new(),

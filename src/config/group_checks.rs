@@ -215,7 +215,7 @@ fn check_protocol(table: &Table<'_>, group: &GroupSettings, check: &HealthCheck)
         return;
     }
     let expects_first = matches!(check.steps.first(), Some(Step::Expect(_)));
-    match check.kind() {
+    match &check.kind {
         KindOfCheck::Http(_) => error(
             "protocol",
             "HTTP checks use TCP; remove this key, or the http_ keys",
@@ -244,7 +244,7 @@ fn check_kind(table: &Table<'_>, check: &HealthCheck) {
     let talks = sends || check.tls.is_on || check.header(None).is_some();
     let only_program =
         "the program does all the talking: no send steps, tls, send_proxy or http_ keys";
-    match check.kind() {
+    match &check.kind {
         KindOfCheck::Http(http) => {
             if !check.steps.is_empty() {
                 let sentence = "a check has either steps or http_ keys; write two checks";
@@ -283,7 +283,7 @@ fn warn_of_check_header(
         return;
     }
     let expects = check.tls.is_on || check.steps.iter().any(|it| matches!(it, Step::Expect(_)));
-    let (is_plain, expects_answer) = match check.kind() {
+    let (is_plain, expects_answer) = match &check.kind {
         KindOfCheck::Tcp => (check.steps.is_empty() && !expects, expects),
         KindOfCheck::Udp => (false, expects),
         KindOfCheck::Http(_) => (false, true),

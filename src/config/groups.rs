@@ -121,7 +121,6 @@ impl GroupReader {
         let read_check = |table| HealthCheck::read(table, portmap);
         let mut checks: Vec<HealthCheck> = check_tables.iter().filter_map(read_check).collect();
         for (check, table) in checks.iter_mut().zip(&check_tables) {
-            check.join_tls_keys(table);
             self.certificates.read(table, check);
         }
         (check_tables, checks)

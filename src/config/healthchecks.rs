@@ -21,21 +21,74 @@ use super::table::{Entry, Table};
 use super::value::{self, Setting, Show, Value};
 use crate::util::counted;
 
-/// The value of [`HealthCheck::rise`] that represents `rise = "manual"`.
-const MANUAL_RISE: u32 = 0;
-const DEFAULT_RISE: u32 = 5;
+/// The `rise` setting: when a failing check is passing again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Rise {
+    /// The check is passing again after this many consecutive successes.
+    After(u32),
+    /// The server stays out until an operator enables it.
+    Manual,
+}
 
-/// How a health check tests its server. [`HealthCheck::kind`] derives it from the check's settings.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum KindOfCheck<'a> {
+impl Rise {
+    /// Returns the number that the API shows and that a check's id includes: 0 for `"manual"`.
+    pub fn number(self) -> u32 {
+        match self {
+            Rise::After(successes) => successes,
+            Rise::Manual => 0,
+        }
+    }
+}
+
+impl Value for Rise {
+    fn read(entry: &Entry<'_>) -> Option<Rise> {
+        let word = entry.value.get_ref().as_str();
+        if word.is_some_and(|it| it.eq_ignore_ascii_case("manual")) {
+            return Some(Rise::Manual);
+        }
+        let successes = entry.integer_within(1, 1000, &entry.takes().expected())?;
+        successes.try_into().ok().map(Rise::After)
+    }
+}
+
+impl Show for Rise {
+    fn text(&self) -> Option<String> {
+        Some(match self {
+            Rise::After(successes) => successes.to_string(),
+            Rise::Manual => "manual".to_owned(),
+        })
+    }
+}
+
+/// How a health check tests its server.
+#[derive(Clone, Debug, PartialEq)]
+pub enum KindOfCheck {
     /// Connects, with TLS if that is on, and runs the check's steps.
     Tcp,
     /// Runs the check's steps with datagrams.
     Udp,
-    /// Sends an HTTP or HTTPS request.
-    Http(&'a HttpCheck),
+    /// Sends an HTTP request, with TLS if that is on.
+    Http(HttpCheck),
     /// Runs a program, whose output must match the check's steps.
-    Command(&'a CheckCommand),
+    Command(CheckCommand),
+}
+
+impl KindOfCheck {
+    /// Reads the keys that belong to one kind of check. Any `http_` key makes an HTTP check.
+    fn read(table: &Table<'_>, protocol: Protocol) -> Option<KindOfCheck> {
+        Some(match CommandKeys::read(table)?.command {
+            _ if is_http(table) => KindOfCheck::Http(HttpCheck::read(table)?),
+            Some(command) => KindOfCheck::Command(command),
+            None => KindOfCheck::plain(protocol),
+        })
+    }
+
+    fn plain(protocol: Protocol) -> KindOfCheck {
+        match protocol {
+            Protocol::Tcp => KindOfCheck::Tcp,
+            Protocol::Udp => KindOfCheck::Udp,
+        }
+    }
 }
 
 settings! {
@@ -48,9 +101,8 @@ settings! {
         ///
         /// A server that comes back too early does more harm than one that comes back late. If no
         /// group of the service is Up, one success usually brings a group back.
-        rise: u32 =
-            other("integer or string", r#"an integer from 1 to 1000, or "manual""#), Toml("5"), "2", Live,
-            by table.get("rise").and_then(|it| rise(&it)).unwrap_or(DEFAULT_RISE);
+        rise: Rise =
+            other("integer or string", r#"an integer from 1 to 1000, or "manual""#), Toml("5"), "2", Live;
         /// Status of the group while the check is failing. With `"Up"`, failures are shown but do
         /// not affect clients.
         ///
@@ -85,6 +137,18 @@ settings! {
         steps: Vec<Step> =
             other("array", "up to 32 tables, each with one of the keys send, expect and expect_regex"),
             Empty("[]", "none"), r#"[{ send = "ping" }, { expect = "pong" }]"#, Live;
+    }
+    and {
+        /// How the check tests its server, with the settings that only this kind has.
+        kind: KindOfCheck = KindOfCheck::read(table, protocol?)?;
+        /// The check's TLS settings, merged from its `tls` and `http_tls` keys.
+        tls: TlsCheck = TlsCheck::read(table)?.with_http_keys(table)?;
+    }
+}
+
+settings! {
+    /// The key that makes a health check run a program.
+    pub(super) struct CommandKeys in "groups.N.healthchecks[].", read(table) {
         /// Program to run for each target, with its arguments. To pass, the program must exit with
         /// 0. To test its output too, put `expect` or `expect_regex` in `steps`.
         ///
@@ -96,12 +160,6 @@ settings! {
             other("array", "an array of a program's absolute path and up to 255 arguments"),
             Unset("none"), r#"["/bin/true", "${TARGET_ADDRESS}"]"#, Live;
     }
-    and {
-        /// The HTTP settings if the check has any `http_` key, which makes it an HTTP check.
-        http: Option<HttpCheck> = is_http(table).then(|| HttpCheck::read(table)).flatten();
-        /// The check's TLS settings, merged from its `tls` and `http_tls` keys.
-        tls: TlsCheck = TlsCheck::read(table)?;
-    }
 }
 
 impl HealthCheck {
@@ -111,7 +169,7 @@ impl HealthCheck {
     pub(super) fn watching(protocol: Protocol, port: u16) -> HealthCheck {
         HealthCheck {
             fall: 1,
-            rise: 1,
+            rise: Rise::After(1),
             fall_action: FallAction::Up,
             interval: Duration::from_secs(1),
             timeout: Duration::from_secs(2), // long enough to survive one lost packet
@@ -119,8 +177,7 @@ impl HealthCheck {
             send_proxy: CheckHeader::AsConnections,
             protocol,
             steps: Vec::new(),
-            command: None,
-            http: None,
+            kind: KindOfCheck::plain(protocol),
             tls: TlsCheck {
                 is_on: false,
                 name: None,
@@ -138,23 +195,28 @@ impl HealthCheck {
     /// Returns whether `rise = "manual"` is set, so that a failed server stays out of service until
     /// an operator enables it.
     pub(crate) fn rises_manually(&self) -> bool {
-        self.rise == MANUAL_RISE
+        self.rise == Rise::Manual
     }
 
     /// Returns the number of consecutive successes after which the check is passing again. This is
     /// 1 for `rise = "manual"`.
     pub(crate) fn successes_needed(&self) -> u32 {
-        self.rise.max(1)
+        self.rise.number().max(1)
     }
 
-    /// Returns the kind of this check. Match on the result instead of testing the optional fields,
-    /// so that the compiler points to every place that a new kind affects.
-    pub(crate) fn kind(&self) -> KindOfCheck<'_> {
-        match (&self.http, &self.command, self.protocol) {
-            (Some(http), _, _) => KindOfCheck::Http(http),
-            (None, Some(command), _) => KindOfCheck::Command(command),
-            (None, None, Protocol::Tcp) => KindOfCheck::Tcp,
-            (None, None, Protocol::Udp) => KindOfCheck::Udp,
+    /// Returns the settings of the check's HTTP request, or `None` if it sends none.
+    pub(crate) fn http(&self) -> Option<&HttpCheck> {
+        match &self.kind {
+            KindOfCheck::Http(http) => Some(http),
+            _ => None,
+        }
+    }
+
+    /// Returns the program that the check runs, if any.
+    pub(crate) fn command(&self) -> Option<&CheckCommand> {
+        match &self.kind {
+            KindOfCheck::Command(command) => Some(command),
+            _ => None,
         }
     }
 
@@ -164,50 +226,15 @@ impl HealthCheck {
             0 => protocol.to_owned(),
             steps => format!("{protocol} with {}", counted(steps as u64, "step")),
         };
-        match self.kind() {
+        match &self.kind {
             KindOfCheck::Tcp if self.tls.is_on => with_steps("TLS"),
             KindOfCheck::Tcp => with_steps("TCP"),
             KindOfCheck::Udp => with_steps("UDP"),
             KindOfCheck::Http(http) => {
-                let scheme = if http.tls { "HTTPS" } else { "HTTP" };
+                let scheme = if self.tls.is_on { "HTTPS" } else { "HTTP" };
                 format!("{scheme} {} {}", http.method, http.shown_target())
             }
             KindOfCheck::Command(command) => format!("command {command}"),
-        }
-    }
-
-    /// Merges each TLS setting of an HTTP check with its alias, such as `tls` with `http_tls`, so
-    /// that both fields have the configured value. Reports an error if both keys are set to
-    /// different values.
-    pub(super) fn join_tls_keys(&mut self, table: &Table<'_>) {
-        fn join<T: Clone + PartialEq>(
-            table: &Table<'_>,
-            key: &str,
-            plain: &mut T,
-            of_http: &mut T,
-        ) {
-            match (table.get(key), table.get(&format!("http_{key}"))) {
-                (Some(entry), Some(_)) if plain != of_http => {
-                    entry.error_at_key(format!("the same setting as http_{key}; remove one"));
-                }
-                (_, Some(_)) => plain.clone_from(of_http),
-                (_, None) => of_http.clone_from(plain),
-            }
-        }
-        let (tls, Some(http)) = (&mut self.tls, &mut self.http) else {
-            return;
-        };
-        join(table, "tls", &mut tls.is_on, &mut http.tls);
-        join(table, "tls_name", &mut tls.name, &mut http.tls_name);
-        join(
-            table,
-            "tls_ca_file",
-            &mut tls.ca_file,
-            &mut http.tls_ca_file,
-        );
-        join(table, "tls_verify", &mut tls.verify, &mut http.tls_verify);
-        if tls.is_on && table.get("http_tls").is_some() {
-            tls.key_prefix = "http_";
         }
     }
 
@@ -243,16 +270,6 @@ fn protocol(check: &Table<'_>, port: Option<u16>, portmap: &Portmap) -> Protocol
         .get("protocol")
         .and_then(|entry| Protocol::read(&entry));
     given.unwrap_or(if is_udp { Protocol::Udp } else { Protocol::Tcp })
-}
-
-fn rise(entry: &Entry<'_>) -> Option<u32> {
-    match entry.value.get_ref().as_str() {
-        Some(word) if word.eq_ignore_ascii_case("manual") => Some(MANUAL_RISE),
-        _ => entry
-            .integer_within(1, 1000, &entry.takes().expected())?
-            .try_into()
-            .ok(),
-    }
 }
 
 fn timeout(check: &Table<'_>, interval: Option<Duration>) -> Duration {
@@ -296,24 +313,6 @@ settings! {
         expect_regex as "http_expect_regex": Option<Pattern> =
             text("a regular expression of 1 to 4,096 bytes", is_pattern), Unset("any body"),
             r#""green|yellow""#, Live;
-        /// Like `tls`, but also makes the check an HTTP check.
-        tls as "http_tls": bool = Bool, Toml("false"), "true", Live;
-        /// Like `tls_name`, but also makes the check an HTTP check.
-        tls_name as "http_tls_name": Option<String> =
-            HOST, Unset("that of the Host header, else of the target"), r#""app.example.net""#, Live;
-        /// Like `tls_ca_file`, but also makes the check an HTTP check.
-        tls_ca_file as "http_tls_ca_file": Option<PathBuf> =
-            FILE, Unset("the system's authorities"), r#""/etc/tcpffee/ca.pem""#, Live;
-        /// Like `tls_verify`, but also makes the check an HTTP check.
-        tls_verify as "http_tls_verify": bool = Bool, Toml("true"), "false", Live;
-    }
-    and {
-        /// The lowest status code in `statuses`. Code that uses this library may set the field to a
-        /// different code. The check then expects only that code, and ignores `statuses`.
-        status: u16 = statuses.as_ref()?.lowest();
-        /// The trusted CA certificates. This is a copy of the field `authorities` in
-        /// [`HealthCheck::tls`].
-        authorities: Option<Arc<Authorities>> = None;
     }
 }
 
@@ -324,14 +323,6 @@ impl HttpCheck {
         self.target
             .split_once('?')
             .map_or_else(|| self.target.clone(), |(path, _)| format!("{path}?***"))
-    }
-
-    pub(crate) fn expected_statuses(&self) -> HttpStatuses {
-        if self.statuses.lowest() == self.status {
-            self.statuses.clone()
-        } else {
-            self.status.into()
-        }
     }
 
     /// Returns the patterns that the response body must match, from `http_expect` and
@@ -380,6 +371,57 @@ settings! {
         certificate: Option<Arc<ClientCertificate>> = None;
         /// The prefix of the TLS keys as the file spells them, for messages: `http_` or empty.
         key_prefix: &'static str = "";
+    }
+}
+
+settings! {
+    /// The other names of four TLS settings. [`TlsCheck`] has the values in force.
+    pub(super) struct HttpTlsKeys in "groups.N.healthchecks[].", read(table) {
+        /// Like `tls`, but also makes the check an HTTP check.
+        tls as "http_tls": bool = Bool, Toml("false"), "true", Live;
+        /// Like `tls_name`, but also makes the check an HTTP check.
+        tls_name as "http_tls_name": Option<String> =
+            HOST, Unset("that of the Host header, else of the target"), r#""app.example.net""#, Live;
+        /// Like `tls_ca_file`, but also makes the check an HTTP check.
+        tls_ca_file as "http_tls_ca_file": Option<PathBuf> =
+            FILE, Unset("the system's authorities"), r#""/etc/tcpffee/ca.pem""#, Live;
+        /// Like `tls_verify`, but also makes the check an HTTP check.
+        tls_verify as "http_tls_verify": bool = Bool, Toml("true"), "false", Live;
+    }
+}
+
+impl TlsCheck {
+    /// Takes over the settings that `table` gives under their `http_` names. Reports an error if both
+    /// names of a setting have different values.
+    fn with_http_keys(mut self, table: &Table<'_>) -> Option<TlsCheck> {
+        fn join<T: PartialEq>(table: &Table<'_>, key: &str, plain: &mut T, of_http: T) {
+            match (table.get(key), table.get(&format!("http_{key}"))) {
+                (Some(entry), Some(_)) if *plain != of_http => {
+                    entry.error_at_key(format!("the same setting as http_{key}; remove one"));
+                }
+                (_, Some(_)) => *plain = of_http,
+                (_, None) => {}
+            }
+        }
+        let http = HttpTlsKeys::read(table)?;
+        join(table, "tls", &mut self.is_on, http.tls);
+        join(table, "tls_name", &mut self.name, http.tls_name);
+        join(table, "tls_ca_file", &mut self.ca_file, http.tls_ca_file);
+        join(table, "tls_verify", &mut self.verify, http.tls_verify);
+        if self.is_on && table.get("http_tls").is_some() {
+            self.key_prefix = "http_";
+        }
+        Some(self)
+    }
+
+    /// Returns the settings under the names by which an HTTP check shows them.
+    pub(super) fn as_http_keys(&self) -> HttpTlsKeys {
+        HttpTlsKeys {
+            tls: self.is_on,
+            tls_name: self.name.clone(),
+            tls_ca_file: self.ca_file.clone(),
+            tls_verify: self.verify,
+        }
     }
 }
 

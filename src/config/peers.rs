@@ -32,7 +32,7 @@ pub(super) fn is_witness(top: &Table<'_>, env: &Environment) -> bool {
     let has_ports = ["ports", "udp_ports", "services"]
         .iter()
         .any(|key| top.get(key).is_some());
-    let is_own = |mac: MacAddress| match env.mac_address {
+    let is_own = |mac: MacAddress| match env.own_id() {
         Some(own) => own == mac,
         None if mac.is_of_host() => !has_ports,
         None => interface_macs().is_ok_and(|own| own.contains(&mac)),

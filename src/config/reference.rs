@@ -3,7 +3,7 @@
 use std::sync::LazyLock;
 
 use super::group_settings::GroupSettings;
-use super::healthchecks::{HealthCheck, HttpCheck, TlsCheck};
+use super::healthchecks::{CommandKeys, HealthCheck, HttpCheck, HttpTlsKeys, TlsCheck};
 use super::peer_settings::{PeerPorts, PeerSettings, RaftSockets};
 use super::scopes::is_for_all_groups_at_top;
 use super::service_settings::ServiceSettings;
@@ -41,8 +41,10 @@ pub static KEYS: LazyLock<Vec<Key>> = LazyLock::new(|| {
         ServiceSettings::KEYS,
         GroupSettings::KEYS,
         HealthCheck::KEYS,
+        CommandKeys::KEYS,
         TlsCheck::KEYS,
         HttpCheck::KEYS,
+        HttpTlsKeys::KEYS,
         ProcessSettings::KEYS,
         RaftSockets::KEYS,
         PeerSettings::KEYS,

@@ -3,7 +3,7 @@
 
 use std::fmt::{self, Write};
 
-use crate::config::{CheckHeader, HealthCheck, HttpCheck, KindOfCheck, Protocol};
+use crate::config::{CheckHeader, HealthCheck, HttpCheck, KindOfCheck, Protocol, TlsCheck};
 use crate::groups::StickId;
 use crate::util::stable_hash;
 
@@ -28,13 +28,12 @@ impl CheckId {
             send_proxy: _,
             protocol: _,
             steps: _,
-            command: _,
-            http: _,
+            kind: _,
             tls: _,
         } = check;
         let mut text = probe_text(check);
         put(&mut text, "fall", fall);
-        put(&mut text, "rise", rise);
+        put(&mut text, "rise", rise.number());
         put(&mut text, "fall_action", format_args!("{fall_action:?}"));
         put(&mut text, "interval_ns", interval.as_nanos());
         put(&mut text, "timeout_ns", timeout.as_nanos());
@@ -92,13 +91,13 @@ fn probe_text(check: &HealthCheck) -> String {
         put(&mut text, key, bytes.escape_ascii());
     }
     let tls = &check.tls;
-    match check.kind() {
+    match &check.kind {
         KindOfCheck::Tcp if tls.is_on => {
             let settings = (tls.verify, &tls.name, &tls.ca_file);
             put(&mut text, "tls", serde_json::json!(settings));
         }
         KindOfCheck::Tcp | KindOfCheck::Udp => {}
-        KindOfCheck::Http(http) => put_http(&mut text, http),
+        KindOfCheck::Http(http) => put_http(&mut text, http, tls),
         KindOfCheck::Command(command) => {
             for word in [&command.program].into_iter().chain(&command.arguments) {
                 put(&mut text, "command", word);
@@ -111,23 +110,15 @@ fn probe_text(check: &HealthCheck) -> String {
     text
 }
 
-fn put_http(text: &mut String, http: &HttpCheck) {
+fn put_http(text: &mut String, http: &HttpCheck, tls: &TlsCheck) {
     let HttpCheck {
         target,
         method,
         headers,
         body,
-        statuses: _,
-        status: _,
+        statuses,
         expect: _,
         expect_regex: _,
-        tls,
-        tls_name,
-        tls_ca_file,
-        tls_verify,
-        // Leave out the content of the CA file, so that nodes whose CA certificates differ
-        // still get the same check id.
-        authorities: _,
     } = http;
     put(text, "http_target", target);
     put(text, "http_method", method.as_str());
@@ -137,17 +128,19 @@ fn put_http(text: &mut String, http: &HttpCheck) {
     if let Some(body) = body {
         put(text, "http_body", body);
     }
-    put(text, "http_status", http.expected_statuses());
+    put(text, "http_status", statuses);
     for pattern in http.patterns() {
         let (key, bytes) = pattern.key_and_bytes();
         put(text, key, bytes.escape_ascii());
     }
-    if *tls {
-        put(text, "http_tls_verify", tls_verify);
-        if let Some(name) = tls_name {
+    // Leave out the content of the CA file, so that nodes whose CA certificates differ still get
+    // the same check id.
+    if tls.is_on {
+        put(text, "http_tls_verify", tls.verify);
+        if let Some(name) = &tls.name {
             put(text, "http_tls_name", name);
         }
-        if let Some(path) = tls_ca_file {
+        if let Some(path) = &tls.ca_file {
             put(text, "http_tls_ca_file", path.display());
         }
     }
@@ -165,8 +158,8 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::config::{FallAction, HttpMethod};
-    use crate::health::test_support::{check_with, http_check, tcp_check};
+    use crate::config::{FallAction, HttpMethod, Rise};
+    use crate::health::test_support::{check_with, http_check, http_of, tcp_check};
 
     const TIMEOUT: Duration = Duration::from_millis(2_500);
 
@@ -191,15 +184,15 @@ mod tests {
         type Edit = fn(&mut HealthCheck);
         let probe: [Edit; 6] = [
             |check| check.port = Some(80),
-            |check| check.http.as_mut().unwrap().target.push('x'),
-            |check| check.http.as_mut().unwrap().method = HttpMethod::Post,
-            |check| check.http.as_mut().unwrap().headers.clear(),
-            |check| check.http.as_mut().unwrap().body = Some(String::new()),
-            |check| check.http.as_mut().unwrap().status = 204,
+            |check| http_of(check).target.push('x'),
+            |check| http_of(check).method = HttpMethod::Post,
+            |check| http_of(check).headers.clear(),
+            |check| http_of(check).body = Some(String::new()),
+            |check| http_of(check).statuses = 204.into(),
         ];
         let thresholds: [Edit; 5] = [
             |check| check.fall = 4,
-            |check| check.rise = 4,
+            |check| check.rise = Rise::After(4),
             |check| check.fall_action = FallAction::Up,
             |check| check.interval += Duration::from_millis(1),
             |check| check.timeout += Duration::from_millis(1),
@@ -226,18 +219,18 @@ mod tests {
             "steps = [{ expect_regex = 'a' }]",
             "steps = [{ send = 'a' }, { send = 'a' }]",
         ];
-        let tls: [fn(&mut HttpCheck); 5] = [
+        let tls: [fn(&mut TlsCheck); 5] = [
             |_| {},
-            |http| http.tls = false,
-            |http| http.tls_verify = false,
-            |http| http.tls_name = Some("a".into()),
-            |http| http.tls_ca_file = Some("a".into()),
+            |tls| tls.is_on = false,
+            |tls| tls.verify = false,
+            |tls| tls.name = Some("a".into()),
+            |tls| tls.ca_file = Some("a".into()),
         ];
         let https = tls.map(|edit| {
-            http_check(TIMEOUT, |http| {
-                http.tls = true;
-                edit(http);
-            })
+            let mut check = http();
+            check.tls.is_on = true;
+            edit(&mut check.tls);
+            check
         });
         let checks = keys.map(check_with);
         let ids: Vec<_> = checks.iter().chain(&https).map(ProbeId::of).collect();

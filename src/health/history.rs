@@ -121,10 +121,10 @@ impl Durations {
 
     /// Adds the duration of one run to the histogram for that kind of check.
     pub(super) fn note(&mut self, definition: &HealthCheck, took: Duration) {
-        match definition.kind() {
+        match &definition.kind {
             KindOfCheck::Tcp => self.tcp.note(took),
             KindOfCheck::Udp => self.udp.note(took),
-            KindOfCheck::Http(http) if http.tls => self.https.note(took),
+            KindOfCheck::Http(_) if definition.tls.is_on => self.https.note(took),
             KindOfCheck::Http(_) => self.http.note(took),
             KindOfCheck::Command(_) => self.command.note(took),
         }

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::config::{HealthCheck, HttpCheck, valid};
+use crate::config::{HealthCheck, HttpCheck, KindOfCheck, valid};
 
 /// Returns a TCP check with this timeout, and with default values for all other settings.
 pub fn tcp_check(timeout: Duration) -> HealthCheck {
@@ -15,11 +15,16 @@ pub fn tcp_check(timeout: Duration) -> HealthCheck {
 /// Returns an HTTP check that sends `GET /health` and expects status 200, after `edit` has changed
 /// its settings.
 pub fn http_check(timeout: Duration, edit: impl FnOnce(&mut HttpCheck)) -> HealthCheck {
-    let mut http = check_with("http_target = '/health'").http.unwrap();
-    edit(&mut http);
-    HealthCheck {
-        http: Some(http),
-        ..tcp_check(timeout)
+    let mut check = check_with("http_target = '/health'");
+    edit(http_of(&mut check));
+    HealthCheck { timeout, ..check }
+}
+
+/// Returns the settings of an HTTP check's request.
+pub fn http_of(check: &mut HealthCheck) -> &mut HttpCheck {
+    match &mut check.kind {
+        KindOfCheck::Http(http) => http,
+        other => panic!("{other:?} is no HTTP check"),
     }
 }
 

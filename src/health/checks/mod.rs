@@ -537,7 +537,7 @@ impl CheckedTarget {
     fn share_result(&self, passed: bool, check: &HealthCheck, group: &SharedStatus, now: Millis) {
         let is_udp = self.probe.protocol == Protocol::Udp;
         let expects = check.steps.iter().any(|it| matches!(it, Step::Expect(_)));
-        let needs_answer = match check.kind() {
+        let needs_answer = match &check.kind {
             KindOfCheck::Tcp | KindOfCheck::Udp => expects,
             KindOfCheck::Http(_) => true,
             KindOfCheck::Command(_) => false,

@@ -401,7 +401,8 @@ fn expected_state(results: &[bool], check: &HealthCheck) -> CheckState {
                 latest.len() >= check.fall as usize && last(check.fall).all(|passed| !passed)
             }
             CheckState::Failing => {
-                latest.len() >= check.rise as usize && last(check.rise).all(|passed| *passed)
+                latest.len() >= check.successes_needed() as usize
+                    && last(check.successes_needed()).all(|passed| *passed)
             }
         };
         if changes {

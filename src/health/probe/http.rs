@@ -78,7 +78,7 @@ impl HttpProbe {
         header: Vec<u8>,
         deadline: Deadline,
     ) -> Outcome {
-        let expected = self.check.expected_statuses();
+        let expected = &self.check.statuses;
         let found_early = Arc::new(AtomicBool::new(false));
         let trouble = tls.as_ref().map(TlsSession::trouble);
         let transport = HttpTransport {
@@ -107,13 +107,13 @@ impl HttpProbe {
     }
 
     fn wrong_status(&self, found: u16, trouble: Option<&TlsErrorExplainer>) -> Failure {
-        let (statuses, expected) = (self.check.expected_statuses(), self.check.status);
+        let (statuses, expected) = (&self.check.statuses, self.check.statuses.lowest());
         // Web servers use these statuses to refuse a client that has no acceptable certificate.
         let is_refusal = matches!(found, 400 | 401 | 403 | 495 | 496);
         let hint = trouble.and_then(TlsErrorExplainer::certificate_hint);
         match hint.filter(|_| is_refusal) {
             Some(hint) => Failure::Answer(format!("answered {found}, expected {statuses}; {hint}")),
-            None if statuses == expected.into() => Failure::Status { found, expected },
+            None if *statuses == expected.into() => Failure::Status { found, expected },
             None => Failure::Answer(format!("answered {found}, expected {statuses}")),
         }
     }
@@ -396,7 +396,7 @@ impl InterimResponses {
 /// unchanged. Otherwise the value is `tls_name` or the configured target (`localhost` for a Unix
 /// socket), followed by the port unless that is the default port.
 pub(super) fn host(check: &HealthCheck, target: &TargetAddr) -> String {
-    let mut headers = check.http.iter().flat_map(|http| &http.headers);
+    let mut headers = check.http().into_iter().flat_map(|http| &http.headers);
     if let Some((_, given)) = headers.find(|(name, _)| name.eq_ignore_ascii_case("Host")) {
         return given.clone();
     }

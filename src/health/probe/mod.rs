@@ -271,7 +271,7 @@ impl Probe {
     /// `http::host`.
     pub fn new(check: &HealthCheck, target: &TargetAddr, send_proxy: Option<ProxyHeader>) -> Probe {
         let host = http::host(check, target);
-        let method = match check.kind() {
+        let method = match &check.kind {
             KindOfCheck::Tcp if !check.tls.is_on && check.steps.is_empty() => Method::Connect,
             KindOfCheck::Tcp | KindOfCheck::Udp => Method::Steps(check.steps.clone()),
             KindOfCheck::Http(http) => {

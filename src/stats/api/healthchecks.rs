@@ -223,14 +223,14 @@ impl Statistics {
 impl From<CheckView> for Check {
     fn from(check: CheckView) -> Check {
         let definition = &check.definition;
-        let (http, tls) = (definition.http.as_ref(), &definition.tls);
+        let (http, tls) = (definition.http(), &definition.tls);
         Check {
             group: check.group.0,
             id: check.id.to_string(),
-            kind: match definition.kind() {
+            kind: match &definition.kind {
                 KindOfCheck::Tcp => CheckKind::Tcp,
                 KindOfCheck::Udp => CheckKind::Udp,
-                KindOfCheck::Http(http) if http.tls => CheckKind::Https,
+                KindOfCheck::Http(_) if tls.is_on => CheckKind::Https,
                 KindOfCheck::Http(_) => CheckKind::Http,
                 KindOfCheck::Command(_) => CheckKind::Command,
             },
@@ -244,7 +244,7 @@ impl From<CheckView> for Check {
             interval_seconds: definition.interval.as_secs_f64(),
             timeout_seconds: definition.timeout.as_secs_f64(),
             fall: definition.fall,
-            rise: definition.rise,
+            rise: definition.rise.number(),
             fall_action: definition.fall_action.to_string(),
             observation: check.observation,
             verdict: check.verdict,

@@ -151,7 +151,7 @@ fn a_version_1_header_has_the_addresses_of_the_checks_connection() {
             let header = format!("PROXY {family} {from} {to} {source} {destination}\r\n");
             let text = String::from_utf8_lossy(&bytes[..count]);
             let behind = text.strip_prefix(&header).expect(&text);
-            assert_eq!(behind.is_empty(), check.http.is_none(), "{behind}");
+            assert_eq!(behind.is_empty(), check.http().is_none(), "{behind}");
             drop(stream);
             assert_eq!(checking.join().unwrap(), Outcome::Passed);
         }
@@ -337,7 +337,7 @@ fn a_redirect_is_not_followed() {
         let found = 302;
         assert_eq!(failed(&check, address), Failure::Status { found, expected });
     }
-    let check = http_check(PLENTY, |http| http.status = 302);
+    let check = http_check(PLENTY, |http| http.statuses = 302.into());
     assert_eq!(run(&check, address), Outcome::Passed);
     assert!(followed.try_recv().is_err());
 }
@@ -380,7 +380,7 @@ fn only_the_expected_status_passes() {
         ("HTTP/1.1 503 No\r\nContent-Length: 0\r\n\r\n", 503, true),
     ] {
         let (address, _requests) = answering(answer);
-        let check = http_check(PLENTY, |http| http.status = expected);
+        let check = http_check(PLENTY, |http| http.statuses = expected.into());
         let outcome = run(&check, address);
         assert_eq!(outcome == Outcome::Passed, passes, "{answer}: {outcome:?}");
         if !passes {
@@ -414,7 +414,10 @@ fn interim_responses_count_only_if_they_are_expected() {
         let answer: &'static str = answer.to_owned().leak();
         let (address, _requests) = answering(answer);
         let begun = Instant::now();
-        let outcome = run(&http_check(PLENTY, |http| http.status = expected), address);
+        let outcome = run(
+            &http_check(PLENTY, |http| http.statuses = expected.into()),
+            address,
+        );
         let expected = match found {
             None => Outcome::Passed,
             Some(found) => Outcome::Failed(Failure::Status { found, expected }),
@@ -463,7 +466,7 @@ fn with_expect_100_the_body_waits_for_the_server_but_not_forever() {
             http.body = Some("hello".to_owned());
             http.headers
                 .insert("Expect".to_owned(), "100-continue".to_owned());
-            http.status = if sends_100 { 100 } else { 200 };
+            http.statuses = if sends_100 { 100 } else { 200 }.into();
         });
         assert_eq!(run(&check, address), Outcome::Passed);
         assert!(waited.recv_timeout(PLENTY).unwrap());

@@ -16,8 +16,8 @@ fn tcp(steps: &str) -> HealthCheck {
 
 fn udp(steps: &str) -> HealthCheck {
     HealthCheck {
-        protocol: Protocol::Udp,
-        ..tcp(steps)
+        timeout: PLENTY,
+        ..check_with(&format!("protocol = 'udp'\nsteps = [{steps}]"))
     }
 }
 

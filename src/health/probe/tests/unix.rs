@@ -83,7 +83,7 @@ fn a_unix_socket_can_have_tcp_and_http_checks() {
     assert_eq!(socket.run(&tcp_check(PLENTY), None), Outcome::Passed);
     assert_eq!(seen.recv_timeout(PLENTY).unwrap(), b"");
     for (expected, passes) in [(204, true), (200, false)] {
-        let check = http_check(PLENTY, |http| http.status = expected);
+        let check = http_check(PLENTY, |http| http.statuses = expected.into());
         let found = 204;
         let outcome = match passes {
             true => Outcome::Passed,
