@@ -107,7 +107,7 @@ pub(super) fn is_identified_by_host(config: &ProcessSettings, environment: &Envi
             Err(NodeIdError::NoPeer { .. })
         )
     };
-    environment.mac_address.is_none()
+    environment.own_id().is_none()
         && config.peers.iter().any(|it| it.mac_address.is_of_host())
         && !LocalMacs::find(None).is_ok_and(has_mac)
 }

@@ -88,7 +88,7 @@ fn identify(
     config: &ProcessSettings,
     environment: &Environment,
 ) -> Result<(LocalMacs, NodeId), NodeIdError> {
-    let macs = LocalMacs::find(environment.mac_address)?;
+    let macs = LocalMacs::find(environment.own_id())?;
     let own = node_id(find_own(&config.peers, &macs)?.mac_address);
     Ok((macs, own))
 }

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::order::Order;
 use super::stick_line::ExportPosition;
-use super::{ConnectionsFilter, Response, SticksQuery, UNKNOWN_COMMAND};
+use super::{ConnectionsFilter, Response, SticksQuery};
 use crate::util::clock::Millis;
 
 /// A command that a client can send over the control socket.
@@ -126,32 +126,20 @@ pub(crate) trait StatusSource: Send + Sync {
     fn sticks(&self, query: &SticksQuery) -> Response;
 
     /// Returns one page of export lines for [`Command::SticksExport`].
-    fn export(&self, _after: Option<&ExportPosition>) -> Response {
-        Response::failed(UNKNOWN_COMMAND)
-    }
+    fn export(&self, after: Option<&ExportPosition>) -> Response;
 
     /// Returns one page of open connections for [`Command::Connections`].
-    fn connections(&self, _filter: &ConnectionsFilter, _after: Option<&str>) -> Response {
-        Response::failed(UNKNOWN_COMMAND)
-    }
+    fn connections(&self, filter: &ConnectionsFilter, after: Option<&str>) -> Response;
 
     /// Returns why a client can or cannot connect, for [`Command::Explain`].
-    fn explanation(&self, _query: &ExplainQuery) -> Response {
-        Response::failed(UNKNOWN_COMMAND)
-    }
+    fn explanation(&self, query: &ExplainQuery) -> Response;
 
     /// Returns the groups that have a target on the given machine, for [`Command::GroupsAt`].
-    fn groups_at(&self, _host: &str, _addresses: &[IpAddr]) -> Response {
-        Response::failed(UNKNOWN_COMMAND)
-    }
+    fn groups_at(&self, host: &str, addresses: &[IpAddr]) -> Response;
 
     /// Returns the sticks and connections that a group still has, for [`Command::Remaining`].
-    fn remaining(&self, _group: &str, _stick_id: Option<u32>) -> Response {
-        Response::failed(UNKNOWN_COMMAND)
-    }
+    fn remaining(&self, group: &str, stick_id: Option<u32>) -> Response;
 
     /// Returns what `enable --wait` must still wait for, for [`Command::Comeback`].
-    fn comeback(&self, _group: &str, _begun: Option<WaitStart>) -> Response {
-        Response::failed(UNKNOWN_COMMAND)
-    }
+    fn comeback(&self, group: &str, begun: Option<WaitStart>) -> Response;
 }

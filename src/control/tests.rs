@@ -1,5 +1,5 @@
 use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
-use std::net::Shutdown;
+use std::net::{IpAddr, Shutdown};
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::sync::Arc;
@@ -9,8 +9,9 @@ use std::{fs, thread};
 use crossbeam_channel::{Receiver, unbounded};
 
 use super::client::{Outcome, RequestError, request};
-use super::command::{Command, StatusSource};
+use super::command::{Command, ExplainQuery, StatusSource, WaitStart};
 use super::order::{Order, PendingOrder};
+use super::stick_line::ExportPosition;
 use super::*;
 use crate::control::order::MAX_PENDING_RESPONSES;
 use crate::control::pid_file::PidFile;
@@ -406,6 +407,30 @@ impl StatusSource for Fake {
             Some(ip) => Response::data(ResponseKind::Done, serde_json::json!({ "ip": ip })),
             None => Response::failed("no address"),
         }
+    }
+
+    fn export(&self, _: Option<&ExportPosition>) -> Response {
+        Response::failed(UNKNOWN_COMMAND)
+    }
+
+    fn connections(&self, _: &ConnectionsFilter, _: Option<&str>) -> Response {
+        Response::failed(UNKNOWN_COMMAND)
+    }
+
+    fn explanation(&self, _: &ExplainQuery) -> Response {
+        Response::failed(UNKNOWN_COMMAND)
+    }
+
+    fn groups_at(&self, _: &str, _: &[IpAddr]) -> Response {
+        Response::failed(UNKNOWN_COMMAND)
+    }
+
+    fn remaining(&self, _: &str, _: Option<u32>) -> Response {
+        Response::failed(UNKNOWN_COMMAND)
+    }
+
+    fn comeback(&self, _: &str, _: Option<WaitStart>) -> Response {
+        Response::failed(UNKNOWN_COMMAND)
     }
 }
 

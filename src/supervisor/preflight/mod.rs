@@ -142,7 +142,7 @@ fn health_checks(config: &ProcessSettings) -> impl Iterator<Item = &HealthCheck>
 /// if this thread has the service's access rights (`has_its_rights`).
 fn unusable_programs(config: &ProcessSettings, has_its_rights: bool) -> BTreeSet<String> {
     health_checks(config)
-        .filter_map(|it| it.command.as_ref()?.check_startable().err())
+        .filter_map(|it| it.command()?.check_startable().err())
         .filter(|why| has_its_rights || !why.ends_with(&Errno::ACCESS.to_string()))
         .map(|why| format!("a health check cannot start: {why}"))
         .collect()

@@ -388,7 +388,7 @@ impl Session<Udp> {
             let (config, port) = (&own.settings, target(own)?.configured.port());
             let is_single = config.service.single_udp_ports.contains(&self.port);
             let mut checks = config.healthchecks.iter().filter(|check| {
-                matches!(check.kind(), KindOfCheck::Udp)
+                matches!(check.kind, KindOfCheck::Udp)
                     && check.port.map_or(is_single, |it| Some(it) == port)
             });
             Some(checks.any(|it| {
