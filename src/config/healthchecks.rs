@@ -68,7 +68,7 @@ pub enum KindOfCheck {
     /// Runs the check's steps with datagrams.
     Udp,
     /// Sends an HTTP request, with TLS if that is on.
-    Http(HttpCheck),
+    Http(Box<HttpCheck>),
     /// Runs a program, whose output must match the check's steps.
     Command(CheckCommand),
 }
@@ -77,7 +77,7 @@ impl KindOfCheck {
     /// Reads the keys that belong to one kind of check. Any `http_` key makes an HTTP check.
     fn read(table: &Table<'_>, protocol: Protocol) -> Option<KindOfCheck> {
         Some(match CommandKeys::read(table)?.command {
-            _ if is_http(table) => KindOfCheck::Http(HttpCheck::read(table)?),
+            _ if is_http(table) => KindOfCheck::Http(Box::new(HttpCheck::read(table)?)),
             Some(command) => KindOfCheck::Command(command),
             None => KindOfCheck::plain(protocol),
         })

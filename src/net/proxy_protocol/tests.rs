@@ -4,9 +4,10 @@ use std::net::{IpAddr, SocketAddr};
 
 use proptest::prelude::*;
 
+use super::read::Malformed;
 use super::{
-    Addresses, Header, LOCAL_V2, MAX_HEADER_BYTES, MAX_LINE_BYTES, Malformed, SIGNATURE, Tlvs,
-    crc32c, exercise, read, v1, v2,
+    Addresses, Header, LOCAL_V2, MAX_HEADER_BYTES, MAX_LINE_BYTES, SIGNATURE, Tlvs, crc32c,
+    exercise, read, v1, v2,
 };
 
 /// Parses `header` followed by client data, asserts that exactly the header is consumed, and
