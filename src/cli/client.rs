@@ -201,7 +201,7 @@ fn running_instances() -> Option<String> {
 /// The `--name` or `--state` option that a suggested command needs to reach a process.
 pub(super) struct ProcessOption {
     /// The option with its value, as typed in a shell.
-    words: String,
+    pub words: String,
     /// The subcommands that get the option.
     subcommands: Vec<String>,
 }
@@ -221,17 +221,16 @@ impl ProcessOption {
         Some(ProcessOption { words, subcommands })
     }
 
-    /// Inserts the option between `tcpffee` and the subcommand, in every command in `text`.
+    /// Inserts the option between `tcpffee` and the subcommand, in every command that `text` advises.
+    /// Such a command stands in backticks. It stays as it is if it has an option already.
     pub fn insert_into(&self, text: &str) -> String {
-        const PROGRAM: &str = "tcpffee ";
+        const PROGRAM: &str = "`tcpffee ";
         let mut parts = text.split(PROGRAM);
         let mut result = parts.next().unwrap_or_default().to_owned();
         for part in parts {
-            // A status reason, such as "drained by an operator (tcpffee drain)", advises nothing.
-            let is_reason = result.ends_with("by an operator (");
             result += PROGRAM;
             let word = part.split(|c: char| !c.is_alphanumeric()).next();
-            if !is_reason && self.subcommands.iter().any(|it| Some(&**it) == word) {
+            if self.subcommands.iter().any(|it| Some(&**it) == word) {
                 result += &format!("{} ", self.words);
             }
             result += part;
@@ -248,14 +247,15 @@ mod tests {
     fn only_commands_for_the_running_process_get_its_option() {
         let option = ProcessOption::of(&StateDir::OfInstance("x".parse().unwrap())).unwrap();
         assert_eq!(
-            option.insert_into("run `tcpffee cluster form`. To repeat it: tcpffee drain 1"),
-            "run `tcpffee --name x cluster form`. To repeat it: tcpffee --name x drain 1"
+            option.insert_into("run `tcpffee cluster form`. Then `tcpffee drain 1`"),
+            "run `tcpffee --name x cluster form`. Then `tcpffee --name x drain 1`"
         );
         for text in [
             "tcpffee 1.0.0 ready",
             "tcpffee runs under init",
             "drained by an operator (tcpffee drain --keep)",
-            "tcpffee run my.toml --state ./state",
+            "`tcpffee run my.toml --state ./state`",
+            "the program printed: tcpffee check failed",
             "`tcpffee --name y status`",
         ] {
             assert_eq!(option.insert_into(text), text);

@@ -59,7 +59,7 @@ fn add_option_to_logged_commands(state: &StateDir) {
         *path = absolute;
     }
     if let Some(option) = ProcessOption::of(&state) {
-        logging::rewrite_lines(move |line| option.insert_into(line));
+        logging::set_process_option(option.words);
     }
 }
 

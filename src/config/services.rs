@@ -21,6 +21,7 @@ use super::settings::ProcessSettings;
 use super::table::{Entry, Table};
 use super::{Balance, ClientPattern, GroupSettings};
 use super::{checks, peers, service_checks, sockets};
+use crate::logging::Program;
 use crate::util::stable_hash;
 
 const MAX_SERVICES: usize = 256;
@@ -294,9 +295,10 @@ impl ProcessSettings {
             let (port, now) = new.moved_port(old)?;
             Some(format!(
                 "port {port} has moved from {} to {}: its clients get new groups, while their open \
-                 connections stay with the old ones; `tcpffee connections` lists those",
+                 connections stay with the old ones; `{} connections` lists those",
                 old.title(),
-                now.title()
+                now.title(),
+                Program::ThisProcess
             ))
         };
         sticky.filter_map(line).collect()

@@ -1,7 +1,7 @@
 //! Formats a record as one line: `2026-03-01T12:00:00.123Z [INFO ] tcpffee::supervisor: text`.
 
 use std::io::{self, Write};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, Mutex};
 
 use log::{Level, LevelFilter, Log, Record};
 use simplelog::{Config, ConfigBuilder, LevelPadding, WriteLogger};
@@ -19,19 +19,6 @@ const USUAL_LINE_BYTES: usize = 256;
 
 /// The marker that is appended to a log line that was cut for being too long.
 const CUT: &[u8] = b"... (cut)";
-
-type Rewrite = Box<dyn Fn(&str) -> String + Send + Sync>;
-
-static REWRITE: OnceLock<Rewrite> = OnceLock::new();
-
-/// Passes the text of every later log line through `rewrite`. Only the first call has an effect.
-pub(crate) fn rewrite_lines(rewrite: impl Fn(&str) -> String + Send + Sync + 'static) {
-    REWRITE.get_or_init(|| Box::new(rewrite));
-}
-
-fn rewritten(text: String) -> String {
-    REWRITE.get().map(|rewrite| rewrite(&text)).unwrap_or(text)
-}
 
 /// Options for formatting log lines.
 #[derive(Clone, Copy, Debug)]
@@ -52,10 +39,8 @@ impl Shape {
         // threads would share.
         let logger = WriteLogger::new(LevelFilter::Trace, layout(self), text.clone());
         logger.log(record);
-        let raw = String::from_utf8(text.take()).map_or_else(
-            |cut| cut.into_bytes(),
-            |it| rewritten(with_hosts(it)).into(),
-        );
+        let raw = String::from_utf8(text.take())
+            .map_or_else(|cut| cut.into_bytes(), |it| with_hosts(it).into());
         let mut line = printable(&raw);
         if self.journal {
             line = with_priority(&line, record.level());

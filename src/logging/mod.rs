@@ -7,6 +7,7 @@
 //! If nobody reads standard error, the queue fills and further lines are dropped. Once writing
 //! works again, an extra log line reports how many lines were lost.
 
+mod advice; // the commands that log lines advise
 mod change; // replaces the filter at run time, for the command `tcpffee log`
 mod filter; // parses `RUST_LOG` and decides which records are logged
 mod line; // formats one line
@@ -23,11 +24,11 @@ use arc_swap::ArcSwap;
 use log::{Log, Metadata, Record};
 
 use crate::util::threads;
+pub(crate) use advice::{Program, set_process_option};
 pub(crate) use change::change_filter;
 use filter::Filter;
 pub use filter::FilterError;
 use line::Shape;
-pub(crate) use line::rewrite_lines;
 use queue::Queue;
 pub use queue::lines_lost;
 pub use rate_limit::RateLimit;

@@ -13,6 +13,7 @@ use super::virtual_ips::UNHELD_ADVICE;
 use super::{Statistics, cluster_health};
 use crate::config;
 use crate::groups::{FAILURE_LASTS, Group, Status};
+use crate::logging::Program;
 use crate::proxy::End;
 use crate::proxy::generation::Generation;
 use crate::proxy::service::Service;
@@ -370,7 +371,9 @@ fn failed_targets(generation: &Generation, now: Millis) -> Vec<String> {
         Some(format!(
             "{title}: {target} {what} the clients of port {port}: {}{more}{}",
             failure.error,
-            generation.groups.stranded_advice(group, 0, now)
+            generation
+                .groups
+                .stranded_advice(group, 0, Program::Plain, now)
         ))
     };
     let hang_up = |group: &Group| {
