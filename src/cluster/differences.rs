@@ -9,6 +9,7 @@ use std::time::Duration;
 use super::peers::NodeNames;
 use crate::config::{ProcessSettings, ServiceSettings};
 use crate::groups::{Groups, StickId};
+use crate::logging::Program;
 use crate::stick_table::Expirations;
 use crate::stick_table::history;
 use crate::stick_table::replicated::agreed::Agreed;
@@ -95,7 +96,7 @@ pub(super) fn group_handle(groups: &Groups, roles: &Roles, id: StickId) -> Strin
     let own = groups.of_stick(id).map(|it| it.settings.handle());
     own.or_else(|| history::handle_of(id))
         .or(number.map(|it| it.to_string()))
-        .unwrap_or_else(|| "(see `tcpffee status` on another node)".to_owned())
+        .unwrap_or_else(|| format!("(see `{} status` on another node)", Program::ThisProcess))
 }
 
 /// Returns one line of text for each named service whose `expiration` in this node's file differs

@@ -15,6 +15,7 @@ use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 
 use crate::config::pid_link;
+use crate::logging::Program;
 
 /// How long to retry locking the PID file. Retries are needed because [`look`] takes the lock
 /// briefly.
@@ -51,9 +52,10 @@ pub enum PidFileError {
     /// Another running process has locked the PID file.
     #[error(
         "tcpffee is running already{}: it holds the PID file {path}; \
-         stop it with `tcpffee stop` (and the same --state, if it was started with one), or start this \
+         stop it with `{} stop` (and the same --state, if it was started with one), or start this \
          one with its own files: --state DIR, or TCPFFEE_PID_PATH and the other paths",
-        by(*.pid)
+        by(*.pid),
+        Program::ThisProcess
     )]
     Running {
         /// The path of the locked PID file.

@@ -16,6 +16,7 @@ use super::{
 };
 use crate::cluster;
 use crate::cluster::side_link::{ANSWER_TIMEOUT, Link, explain, out_of_order};
+use crate::logging::Program;
 use crate::proxy::{Departure, Proxy};
 use crate::util::{counted, random_number, wait_until};
 
@@ -274,7 +275,8 @@ impl<'a> Leaving<'a> {
                 self.close(&departure);
                 let text = format!(
                     "the address has left this node, but {host} does not tell whether it has the \
-                     connections; see `tcpffee status` there"
+                     connections; see `{} status` there",
+                    Program::ThisProcess
                 );
                 Err(Failure::Lost((text, vec![reason])))
             }

@@ -14,6 +14,7 @@ use super::misses::NextTry;
 use super::udp::LastTime;
 use super::{Group, Groups, Miss, Status, Target, TargetState};
 use crate::config::{Balance, Protocol};
+use crate::logging::Program;
 use crate::net::address::Port;
 use crate::util::clock::Millis;
 use crate::util::shell_word;
@@ -168,7 +169,13 @@ impl Groups {
     /// Otherwise the text is empty.
     ///
     /// `new_sticks` is the number of the group's sticks that belong to new clients, which do leave.
-    pub(crate) fn stranded_advice(&self, group: &Group, new_sticks: u64, now: Millis) -> String {
+    pub(crate) fn stranded_advice(
+        &self,
+        group: &Group,
+        new_sticks: u64,
+        program: Program,
+        now: Millis,
+    ) -> String {
         let why = if !group.status().is_usable() {
             return String::new();
         } else if group.is_out_on_purpose_anywhere() {
@@ -187,7 +194,7 @@ impl Groups {
             return String::new();
         }
         format!(
-            "; its known clients stay there, because {why}; `tcpffee disable {} --keep` moves them",
+            "; its known clients stay there, because {why}; `{program} disable {} --keep` moves them",
             shell_word(&group.settings.handle())
         )
     }

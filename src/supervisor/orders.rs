@@ -17,6 +17,7 @@ use crate::config::GroupId;
 use crate::groups::saved_groups::SavedGroups;
 use crate::groups::state::batch;
 use crate::groups::{Group, Groups, HOLD_REASON, Status, override_reason};
+use crate::logging::Program;
 use crate::proxy::Proxy;
 use crate::proxy::generation::Generation;
 
@@ -366,23 +367,23 @@ pub fn describe_after_reload(
         };
         let title = group.title();
         let id = group.settings.handle();
-        let command = command(previous.status);
+        let (program, command) = (Program::ThisProcess, command(previous.status));
         match saved_groups.order(group.id) {
             Some(lasting) if group.state().is_held => {
                 format!("{title} is {lasting}: {HOLD_REASON}")
             }
             Some(lasting) if lasting == previous.status => {
-                format!("{title} stays {lasting}, as ordered by `tcpffee {command} --keep`")
+                format!("{title} stays {lasting}, as ordered by `{program} {command} --keep`")
             }
             Some(lasting) => {
                 format!("{title} is no longer {reason}; it is {lasting} again, by a lasting order")
             }
             None if previous.status == Status::Up => format!(
                 "{title} is no longer {reason}; the configuration applies again. To repeat it: \
-                 tcpffee enable {id}"
+                 {program} enable {id}"
             ),
             None => format!(
-                "{title} is no longer {reason}. To repeat it, and make it last: tcpffee {command} {id} --keep"
+                "{title} is no longer {reason}. To repeat it, and make it last: {program} {command} {id} --keep"
             ),
         }
     };

@@ -136,6 +136,23 @@ fn the_log_advises_commands_with_the_state_folder_of_its_process() {
 }
 
 #[test]
+fn the_log_adds_the_state_folder_to_no_text_of_a_user() {
+    let (block, folder) = (AddressBlock::claim(), tempfile::tempdir().unwrap());
+    let words = "tcpffee check failed, see `tcpffee status`";
+    let check = format!(
+        "healthchecks = [{{ interval = 1, timeout = 1, fall = 1, command = ['/bin/sh', '-c', 'echo \"$0\"; exit 1', '{words}'] }}]"
+    );
+    let script = format!(r#"exec "$0" --state {} "$@""#, folder.path().display());
+    let proxy = Proxy::builder(&settings(&block, &format!("{check}\n{TWO}")))
+        .wrapped(&["sh", "-c", &script])
+        .launch();
+    let line = proxy
+        .log
+        .wait("the check's output", |it| it.contains("check failed"));
+    assert!(line.contains(words), "{line}");
+}
+
+#[test]
 #[ignore = "needs root"]
 fn the_log_of_an_instance_advises_commands_with_its_name() {
     let host = Host::new().unwrap_or_else(|reason| cannot_run(reason));

@@ -25,6 +25,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::config::{GroupId, GroupSettings, Presence, ProcessSettings, ServiceId};
 use crate::groups::{GroupRegistry, Status, StickId};
+use crate::logging::Program;
 use crate::net::channel::invalid;
 use crate::util::kept_file::{Disk, KeptFile, RealDisk};
 use crate::util::state_file::{set_aside_now, with_suffix};
@@ -112,9 +113,10 @@ struct FileContent<Groups> {
 /// The error when the file `<stick table>.groups` exists but cannot be read.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "cannot read {}, which contains the orders of `tcpffee drain --keep`: {source}; make it readable \
+    "cannot read {}, which contains the orders of `{} drain --keep`: {source}; make it readable \
      for this user, or move it away to start without them",
-    path.display()
+    path.display(),
+    Program::ThisProcess
 )]
 pub struct LoadError {
     /// The path of the unreadable file.
@@ -150,8 +152,9 @@ impl SavedGroups {
             Err(error) if error.kind() == ErrorKind::InvalidData => {
                 let aside = set_aside_now(&path);
                 log::error!(
-                    "{} is damaged ({error}): orders of `tcpffee drain --keep` are lost; {}",
+                    "{} is damaged ({error}): orders of `{} drain --keep` are lost; {}",
                     path.display(),
+                    Program::ThisProcess,
                     match aside {
                         Ok(aside) => format!("it is kept as {}", aside.display()),
                         Err(error) => format!("it cannot be set aside: {error}"),

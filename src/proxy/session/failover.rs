@@ -9,6 +9,7 @@ use rustix::io::Errno;
 use rustix::net::sockopt;
 
 use crate::groups::TargetState;
+use crate::logging::Program;
 use crate::logging::RateLimit;
 use crate::net::address::Endpoint;
 use crate::net::fault::Fault;
@@ -206,7 +207,12 @@ impl<T: Transport> Session<T> {
             let group = upstream.group.settings.handle();
             let is_new_client = self.assignment.is_some_and(|it| it.created);
             let groups = &upstream.generation.groups;
-            let advice = groups.stranded_advice(upstream.group, is_new_client.into(), cx.now);
+            let advice = groups.stranded_advice(
+                upstream.group,
+                is_new_client.into(),
+                Program::ThisProcess,
+                cx.now,
+            );
             log::warn!("group {group} does not answer at {endpoint}: {why}{advice}{left_out}");
         }
     }

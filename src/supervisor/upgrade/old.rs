@@ -368,8 +368,11 @@ impl Supervisor {
                 0
             }
             Err(Failure { reasons, .. }) => {
-                let text = "the new process has taken over the connections, but does not serve; see \
-                            `tcpffee status`, and if it has ended, start tcpffee again";
+                let text = format!(
+                    "the new process has taken over the connections, but does not serve; see \
+                     `{} status`, and if it has ended, start tcpffee again",
+                    crate::logging::Program::ThisProcess
+                );
                 log::error!("{text}: {}", reasons.join("; "));
                 reply.failed(text, reasons);
                 EXIT_FAILED
