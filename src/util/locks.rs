@@ -1,7 +1,7 @@
 //! Locks mutexes without regard to poisoning.
 //!
-//! A panic in any thread ends the program before a mutex can be poisoned. In tests and in programs
-//! that use this library, a second panic at a poisoned mutex would only hide the first one.
+//! A panic in any thread ends the program before a mutex can be poisoned. In tests, a second panic at a
+//! poisoned mutex would only hide the first one.
 
 use std::sync::{Condvar, LockResult, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
