@@ -49,9 +49,10 @@ pub struct Environment {
     pub stick_table_save_path: PathBuf,
     /// The directory for the Raft logs and snapshots (`TCPFFEE_RAFT_PATH`).
     pub raft_path: PathBuf,
-    /// This node's id among the `[[peers]]`, from `TCPFFEE_MAC_ADDRESS`. It is also set at startup
-    /// if the node finds its own entry by `host`.
+    /// The `mac_address` of this node's entry in `[[peers]]` (`TCPFFEE_MAC_ADDRESS`).
     pub mac_address: Option<MacAddress>,
+    /// This node's id, once the start has found its entry in `[[peers]]` by `host`. No variable sets it.
+    pub id_by_host: Option<MacAddress>,
     /// What identifies a client (`TCPFFEE_KEY_TYPE`). It applies only to the top level of the
     /// configuration file, and only if the top level has no `key`.
     pub key_type: KeyType,
@@ -83,23 +84,6 @@ impl Environment {
         sources.environment()
     }
 
-    /// Builds the environment for a command to a running service. Variables that `vars` does not
-    /// return are read from `file`.
-    ///
-    /// # Errors
-    /// Fails like [`Environment::from_vars`].
-    pub fn for_subcommand_from(
-        vars: impl Fn(&str) -> Option<OsString>,
-        file: &Path,
-    ) -> Result<Environment, Problems> {
-        let sources = Sources {
-            vars: Box::new(vars),
-            file: Some(DefaultsFile::read(file)),
-            instance: None,
-        };
-        sources.environment()
-    }
-
     /// Adds a warning for each unknown variable in `names` that begins with `TCPFFEE_`, because it
     /// is probably misspelled.
     pub fn warn_of_unknown(&mut self, names: impl IntoIterator<Item = String>) {
@@ -115,6 +99,11 @@ impl Environment {
         self.warnings.extend(problems);
     }
 
+    /// Returns this node's id, or `None` if the MAC addresses of its interfaces must identify the node.
+    pub fn own_id(&self) -> Option<MacAddress> {
+        self.mac_address.or(self.id_by_host)
+    }
+
     /// Returns the path of this process's PID file.
     pub fn pid_path(&self) -> &Path {
         match &self.pid_path {
@@ -127,13 +116,6 @@ impl Environment {
 /// Returns the paths at which a running process may have its PID file, in the order to try them.
 /// Only the variables that determine this path are read, so a bad value in another variable cannot
 /// keep a command from finding the process.
-pub fn running_pid_paths_from(
-    vars: impl Fn(&str) -> Option<OsString>,
-    file: &Path,
-) -> Vec<PathBuf> {
-    pid_paths(vars, &DefaultsFile::read(file))
-}
-
 pub(super) fn pid_paths(
     vars: impl Fn(&str) -> Option<OsString>,
     file: &DefaultsFile,
@@ -228,6 +210,7 @@ impl Reader<'_> {
             stick_table_save_path: self.path_or_default(&STICK_TABLE_SAVE_PATH),
             raft_path: self.path_or_default(&RAFT_PATH),
             mac_address: self.mac_address(),
+            id_by_host: None,
             key_type: self.key_type().unwrap_or(KeyType::Ip),
             rust_log: self.text(&RUST_LOG).map(|(text, _)| text),
             warnings: Vec::new(),

@@ -28,6 +28,10 @@ pub(crate) struct Restored {
     /// a full expiration.
     pub downtime: Option<Duration>,
     /// The messages that were logged while the files were read.
+    #[cfg_attr(
+        not(test),
+        expect(dead_code, reason = "only tests read the messages again")
+    )]
     pub notes: Vec<String>,
 }
 
