@@ -64,8 +64,8 @@ Examples:
   tcpffee explain 192.0.2.7           show why this client can or cannot connect
   tcpffee stop                        stop the process, and return when it has ended
   tcpffee status --watch              health, groups, clients and connections, every second
-  tcpffee drain birch                 send no new clients to a group, until the next reload
-  tcpffee drain birch --keep          the same through reloads and restarts, until `enable`
+  tcpffee drain birch                 send no new clients to a group, until `enable`
+  tcpffee disable birch               move its known clients to other groups too
   tcpffee enable birch                undo either of them
   tcpffee drain birch --wait          drain, and return when the group has no clients
   tcpffee enable birch --wait         enable it once its checks pass, and return when it is Up
@@ -110,10 +110,10 @@ Examples:
 /// Shown at the end of `drain --help`.
 const DRAIN_HELP: &str = "\
 Examples:
-  tcpffee drain birch                              by name, until the next reload or restart
-  tcpffee drain 1 --keep                           by id, until `tcpffee enable`
+  tcpffee drain birch                              by name, until `tcpffee enable`
+  tcpffee drain 1 --keep                           by id; even if it is removed and added again
   tcpffee drain --host 192.0.2.20                  that machine, in all services
-  tcpffee drain birch --keep --unless-last         only if another group can take its new clients
+  tcpffee drain birch --unless-last                only if another group can take its new clients
   tcpffee drain birch --wait --timeout 3600        return when it is empty, or after an hour";
 
 /// Returns the text for `--version`: the version number, and the git commit if `build.rs` found
@@ -166,8 +166,8 @@ pub(crate) enum Task {
     Order(Order),
     /// Send no new clients to a group; it keeps serving its existing clients
     ///
-    /// The group becomes Draining, and `drain_timeout` begins. The drain lasts until the next
-    /// successful reload or restart. With --keep, it lasts until `tcpffee enable`.
+    /// The group becomes Draining, and `drain_timeout` begins. The drain lasts through reloads and
+    /// restarts, until `tcpffee enable` or until the group is removed.
     #[command(after_help = DRAIN_HELP)]
     Drain(Drain),
     /// Show health, groups, clients and connections of the running process

@@ -27,7 +27,7 @@ pub struct Drain {
     /// Instead of GROUP: all groups with a target on the given machine, in all services
     #[arg(long, value_name = "ADDRESS", conflicts_with = "group", value_hint = ValueHint::Hostname)]
     host: Option<String>,
-    /// Keep the group drained through reloads and restarts, until `tcpffee enable`
+    /// Keep the order even if the group is removed and added again
     #[arg(long)]
     keep: bool,
     /// Change nothing, and exit with 1, if no other group could take the new clients; --wait
@@ -174,7 +174,7 @@ fn wait(
         let (waited, summary) = (wait.waited(), summary(&last));
         if last.is_up {
             print_error(&format!(
-                "group {group} is Up again; --keep would outlast reloads and restarts"
+                "group {group} is Up again, so the drain has ended"
             ));
             return Ok(None);
         }

@@ -98,6 +98,13 @@ fn finish_step(
 ) -> Result<Vec<Comeback>, Failure> {
     let mut has_answered = true;
     loop {
+        if let Some(group) = groups.iter().find(|it| it.is_overruled) {
+            // `rolling-release.yml` repeats the command unless the error has the words "gave up".
+            return Err(Failure::refused([format!(
+                "gave up, because group {} has been drained or disabled since; that order stays",
+                group.handle
+            )]));
+        }
         let obstacles = lines(&groups, |it| step.obstacle(it));
         if !obstacles.is_empty() {
             return Err(step.failure("cannot wait", obstacles));
@@ -120,7 +127,8 @@ fn finish_step(
 }
 
 /// Enables `groups`, and returns their new state. Repeats the order if the process does not answer,
-/// as during a restart.
+/// as during a restart. The process refuses the order after a later `drain` or `disable`; the
+/// returned state then shows that.
 fn enable(
     process: &RunningProcess,
     wait: &mut Wait,
@@ -128,8 +136,12 @@ fn enable(
 ) -> Result<Vec<Comeback>, Failure> {
     let give_orders = || {
         for group in groups {
-            let order = Order::enable(group.handle.clone(), Some(group.begun.stick_id));
-            process.order(order.into())?;
+            let order = Order::enable(group.handle.clone(), Some(group.begun));
+            if let Err(failure) = process.order(order.into()) {
+                let now = ask_again(process, groups)?;
+                let is_overruled = now.iter().any(|it| it.is_overruled);
+                return if is_overruled { Ok(now) } else { Err(failure) };
+            }
         }
         ask_again(process, groups)
     };

@@ -3,10 +3,10 @@
 //!
 //! An order applies at once on the node that receives it, and is *unsent* until the log has it.
 //! Each node also keeps a copy of the log's orders, for times without a leader. An order refers to
-//! a group's *identity*, a hash that does not depend on the group's number. The order stays in the
-//! log when the group is removed from a configuration file.
+//! a group's *identity*, a hash that does not depend on the group's number. An order with `--keep`
+//! stays in the log when the group is removed. A plain order ends once no running node has the group.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use tcpffee_raft::ids::{Index, NodeId};
 
@@ -31,17 +31,17 @@ pub(crate) struct OwnOrder {
 
 impl OwnOrder {
     pub fn of(group: &Group, identity: u64) -> OwnOrder {
-        let status = group.status_override.get();
+        let order = group.order();
         OwnOrder {
             stick_id: group.stick_id,
             order: GroupOrder {
                 group: identity,
-                status: status.filter(|it| *it != Status::Up),
-                lasting: group.counters.lasting_order.get(),
-                is_hold: group.counters.has_hold(),
+                status: order.status,
+                lasting: order.kept,
+                is_hold: order.is_hold,
             },
             configured: group.configured(),
-            is_enabled: status == Some(Status::Up),
+            is_enabled: group.status_override.get() == Some(Status::Up),
         }
     }
 
@@ -79,6 +79,10 @@ pub(super) struct OrderSteps {
 #[derive(Debug, Default)]
 pub(crate) struct Orders {
     unsent: BTreeMap<u64, Unsent>,
+    /// The groups that this node has removed, while other running nodes may still have them.
+    removed: BTreeSet<u64>,
+    /// The [`IdentityChanges::heirs`] whose orders have yet to be compared with the Raft log.
+    heirs: Vec<(u64, u64)>,
     /// The `--keep` orders that this node has saved for groups that were renamed or added again
     /// ([`IdentityChanges::brought_along`]). A Raft log with `Capability::AppliedOrders` carries
     /// such orders over by itself, so [`Orders::decide`] queues them only for an older log.
@@ -111,8 +115,8 @@ pub(crate) struct DirectOrder {
 enum Origin {
     /// An operator gave the order on this node. It stays queued until the Raft log has it.
     Operator { stick_id: StickId },
-    /// This node generated the order, such as to end an order at a reload, or received it directly
-    /// from another node. Any newer order in the Raft log cancels it.
+    /// This node generated the order, such as the end of a removed group's order, or received it
+    /// directly from another node. Any newer order in the Raft log cancels it.
     Derived,
 }
 
@@ -177,19 +181,43 @@ impl Orders {
         keeps_out
     }
 
-    /// Ends the drain and disable orders that were given without `--keep`, both those still queued
-    /// and those in the Raft log. `ends` selects the groups by their identity hash.
-    pub fn end_plain(&mut self, log: &LogView, ends: impl Fn(u64) -> bool) {
-        let is_ending = |order: GroupOrder| order.is_plain() && ends(order.group);
-        for logged in log.roles.orders.values().filter(|it| is_ending(it.order)) {
-            self.unsent.entry(logged.order.group).or_insert(Unsent::new(
-                logged.order,
-                Origin::Derived,
-                Some(logged),
-            ));
+    /// Ends the plain orders of the groups that this node has removed, as soon as no running node
+    /// has those groups. `groups` are this node's present groups.
+    fn end_plain_of_removed(&mut self, groups: &[OwnOrder], log: &LogView) {
+        if self.removed.is_empty() {
+            return;
         }
-        for unsent in self.unsent.values_mut().filter(|it| is_ending(it.order)) {
-            (unsent.order, unsent.needs_delivery) = (unsent.order.without_plain(), true);
+        for group in groups {
+            self.removed.remove(&group.order.group);
+        }
+        let running = log.agreed.members.values().filter(|it| it.present);
+        let stated = running.flat_map(|it| &it.config.groups);
+        let stated = BTreeSet::from_iter(stated.filter_map(|it| it.identity));
+        let logged = &log.roles.orders;
+        for group in std::mem::take(&mut self.removed) {
+            if stated.contains(&group) {
+                self.removed.insert(group);
+            } else if let Some(order) = self.latest(group, logged).filter(|it| it.is_plain()) {
+                match self.unsent.get_mut(&group) {
+                    Some(unsent) => unsent.order = order.without_plain(),
+                    None => self.derive(order.without_plain(), logged),
+                }
+            }
+        }
+    }
+
+    /// Queues the order that each heir inherits. The order is taken from the Raft log, because this
+    /// node's copy may be outdated. A newer order for the heir stays: an operator may have given it
+    /// on a node that has renamed the service earlier.
+    fn pass_on_to_heirs(&mut self, logged: &BTreeMap<u64, LoggedOrder>) {
+        // An entry without a status only records that an order has ended with its group.
+        let rank = |it: &LoggedOrder| it.order.status.map(|_| it.at);
+        for (old, heir) in std::mem::take(&mut self.heirs) {
+            if let Some(old) = logged.get(&old)
+                && logged.get(&heir).is_none_or(|own| rank(own) < rank(old))
+            {
+                self.derive(inherited(old.order, heir), logged);
+            }
         }
     }
 
@@ -212,6 +240,13 @@ impl Orders {
         for (order, stick_id) in moved {
             self.queue_operator_order(order, stick_id);
         }
+        for &(old, heir) in &changes.heirs {
+            match self.unsent.get(&old).filter(|it| it.is_from_operator()) {
+                Some(unsent) => self.queue_operator_order(inherited(unsent.order, heir), NO_GROUP),
+                None => self.heirs.push((old, heir)),
+            }
+        }
+        self.removed.extend(&changes.removed);
         self.brought_along.extend(&changes.brought_along);
         if mutated!(EndsOrdersOfRemoved) {
             for &group in &changes.removed {
@@ -256,16 +291,7 @@ impl Orders {
     /// Compares the drain, disable and enable orders of this node's `groups` with the Raft log.
     /// Returns the operations to propose, and the log's orders to apply locally. The node must have
     /// a lease.
-    ///
-    /// `is_cold` means that this process was started normally, not by an upgrade. Such a start ends
-    /// the orders that this node had sent without `--keep`.
-    pub(super) fn decide(
-        &mut self,
-        groups: &[OwnOrder],
-        log: &LogView,
-        own: NodeId,
-        is_cold: bool,
-    ) -> OrderSteps {
+    pub(super) fn decide(&mut self, groups: &[OwnOrder], log: &LogView, own: NodeId) -> OrderSteps {
         let (logged, unsent_before) = (&log.roles.orders, self.unsent.len());
         if !Capability::Orders.is_in(log.version) {
             // Some member is too old to share drain and disable orders, so they stay local. Keep an
@@ -300,14 +326,8 @@ impl Orders {
             unsent.is_from_operator() && identities.any(|it| it == unsent.order.group)
         };
         self.forget_done(logged, waits);
-        if is_cold && self.followed.is_none() {
-            for it in logged
-                .values()
-                .filter(|it| it.by == own && it.order.is_plain())
-            {
-                self.derive(it.order.without_plain(), logged);
-            }
-        }
+        self.pass_on_to_heirs(logged);
+        self.end_plain_of_removed(groups, log);
         for (group, lasting) in std::mem::take(&mut self.brought_along) {
             if !Capability::AppliedOrders.is_in(log.version) {
                 self.derive(GroupOrder::lasting(group, lasting), logged);
@@ -360,8 +380,8 @@ impl Orders {
     }
 
     /// Queues a change of a group's drain or disable order that this node has generated itself,
-    /// such as the end of an order at a reload. Does nothing if an operator's order for the group
-    /// is already queued.
+    /// such as the end of a removed group's order. Does nothing if an operator's order for the
+    /// group is already queued.
     fn derive(&mut self, order: GroupOrder, logged: &BTreeMap<u64, LoggedOrder>) {
         if !self.has_queued_operator_order(order.group) {
             let unsent = Unsent::new(order, Origin::Derived, logged.get(&order.group));
@@ -416,6 +436,16 @@ impl Orders {
             .filter(|it| !waits(it))
             .map(op)
             .collect()
+    }
+}
+
+/// Returns `order` for the group `heir`. An `enable` only ends the heir's order, and does not
+/// override its configuration.
+fn inherited(order: GroupOrder, heir: u64) -> GroupOrder {
+    GroupOrder {
+        group: heir,
+        status: order.status.filter(|it| *it != Status::Up),
+        ..order
     }
 }
 

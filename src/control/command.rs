@@ -72,6 +72,19 @@ pub(crate) struct WaitStart {
     pub stick_id: u32,
     /// The time on the process's clock, which continues across an upgrade.
     pub at: Millis,
+    /// `None` if the process is of 0.7.1 or older.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub orders: Option<SeenOrders>,
+}
+
+/// Marks the drain and disable orders that a group had got when `enable --wait` began. A later
+/// order ends the wait.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct SeenOrders {
+    /// The number of `drain` and `disable` commands for the group that this node has got itself.
+    pub commands: u64,
+    /// The last applied index of the Raft log, or 0 on a standalone node.
+    pub log_index: u64,
 }
 
 /// The arguments of `tcpffee explain`: the client to examine, and optional filters.

@@ -11,6 +11,7 @@ use crossbeam_channel::{Receiver, Sender, bounded};
 use serde::{Deserialize, Serialize};
 
 use super::chosen_groups::ChosenGroups;
+use super::command::{SeenOrders, WaitStart};
 use super::import::ImportStep;
 use super::rebalance::RebalanceStep;
 use super::{EXIT_FAILED, Response, ResponseKind};
@@ -29,8 +30,8 @@ pub(super) const MAX_PENDING_RESPONSES: usize = 64;
 /// Shown at the end of the help of `disable` and `enable`.
 const GROUP_HELP: &str = "\
 Examples:
-  tcpffee drain birch            by name, until the next reload or restart
-  tcpffee disable 1 --keep       by id, until `tcpffee enable`
+  tcpffee drain birch            by name, until `tcpffee enable`
+  tcpffee disable 1              by id
   tcpffee enable birch           undo either of them
   tcpffee enable birch --wait    the same, but only once its server passes its health checks";
 
@@ -81,7 +82,7 @@ pub(crate) enum Order {
     Drain {
         /// The group's id, or its name.
         group: String,
-        /// Whether the drain survives reloads and restarts, until `tcpffee enable`.
+        /// Whether the drain outlasts the group's removal.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         keep: bool,
     },
@@ -92,8 +93,8 @@ pub(crate) enum Order {
     /// Send no clients to a group; its clients get another group when they connect next
     ///
     /// The group becomes Disabled. Open connections are cut only if the group has
-    /// `on_disabled = "reset"`. The group stays Disabled until the next successful reload or
-    /// restart. With --keep, it stays Disabled until `tcpffee enable`.
+    /// `on_disabled = "reset"`. The group stays Disabled through reloads and restarts, until
+    /// `tcpffee enable` or until it is removed.
     #[command(after_help = GROUP_HELP)]
     Disable {
         /// The group's id, or its name
@@ -103,7 +104,7 @@ pub(crate) enum Order {
         #[arg(long, value_name = "ADDRESS", conflicts_with = "group", value_hint = ValueHint::Hostname)]
         #[serde(skip)]
         host: Option<String>,
-        /// Keep the group disabled through reloads and restarts, until `tcpffee enable`
+        /// Keep the order even if the group is removed and added again
         #[arg(long)]
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         keep: bool,
@@ -130,6 +131,10 @@ pub(crate) enum Order {
         #[arg(skip)]
         #[serde(default, skip_serializing_if = "Option::is_none")]
         stick_id: Option<u32>,
+        /// If it is set, the command is refused if the group has got a later drain or disable order.
+        #[arg(skip)]
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        seen: Option<SeenOrders>,
     },
     /// `tcpffee sticks remove`: remove a client's stick from the stick table.
     #[command(skip)]
@@ -171,7 +176,8 @@ pub(crate) enum Order {
 #[command(about = None, long_about = None)]
 pub(crate) struct EnableWait {
     /// Enable the group only after each of its health checks has passed again, and return when the
-    /// group is Up. A replica that fails its role check needs `enable` without --wait
+    /// group is Up; a later `drain` or `disable` ends the wait. A replica that fails its role check
+    /// needs `enable` without --wait
     #[arg(long)]
     pub wait: bool,
     /// Give up waiting after this time, such as 90 or 5m, and exit with 1; a group whose checks have
@@ -203,13 +209,14 @@ pub(crate) struct Draft {
 }
 
 impl Order {
-    /// Creates the command that enables one group.
-    pub fn enable(group: String, stick_id: Option<u32>) -> Order {
+    /// Creates the command that enables one group. `begun` is set for `enable --wait`.
+    pub fn enable(group: String, begun: Option<WaitStart>) -> Order {
         Order::Enable {
             group,
             host: None,
             wait: Box::default(),
-            stick_id,
+            stick_id: begun.map(|it| it.stick_id),
+            seen: begun.and_then(|it| it.orders),
         }
     }
 

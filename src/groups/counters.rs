@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, Weak};
 
 use crossbeam_utils::CachePadded;
 
+use super::StandingOrder;
 use super::addresses::NameAddresses;
 use super::changes::{Watchers, note_change};
 use super::failures::LastFailure;
@@ -33,8 +34,12 @@ pub struct GroupCounters {
     /// Enforces the group's `max_connections`, and queues the connections that exceed it.
     pub slots: Slots,
     /// The status set by `tcpffee drain --keep` or `disable --keep`, or by a failed check with
-    /// `rise = "manual"`. It applies again after each reload.
+    /// `rise = "manual"`. It outlasts the group's removal.
     pub lasting_order: StatusOverride,
+    /// The ordered status with which the group is built at a start or a reload.
+    pub(super) saved_status: StatusOverride,
+    /// See [`StandingOrder::commands`].
+    order_commands: AtomicU64,
     /// Whether `lasting_order` was set by a failed health check with `rise = "manual"`, not by an
     /// operator.
     is_hold: StateCell,
@@ -112,6 +117,8 @@ impl GroupCounters {
             outdated_sticks: AtomicU64::new(0),
             slots: Slots::default(),
             lasting_order: StatusOverride::default(),
+            saved_status: StatusOverride::default(),
+            order_commands: AtomicU64::new(0),
             is_hold: StateCell::default(),
             stick_id: None,
             cluster_status: SharedStatus::up(),
@@ -185,6 +192,21 @@ impl GroupCounters {
     pub(crate) fn set_lasting_order(&self, status: Option<Status>, is_hold: bool) {
         self.is_hold.set(is_hold.into());
         self.lasting_order.set(status);
+    }
+
+    /// Stores the group's order. A running group keeps its `status_override`.
+    pub(crate) fn set_order(&self, order: StandingOrder) {
+        self.set_lasting_order(order.kept, order.is_hold);
+        self.saved_status.set(order.status);
+        self.order_commands.store(order.commands, Ordering::Relaxed);
+    }
+
+    pub(crate) fn order_commands(&self) -> u64 {
+        self.order_commands.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn count_order_command(&self) {
+        self.order_commands.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Returns the group's load for `least-connections`: open connections plus connections that are

@@ -187,7 +187,7 @@ impl Groups {
             return String::new();
         }
         format!(
-            "; its known clients stay there, because {why}; `tcpffee disable {} --keep` moves them",
+            "; its known clients stay there, because {why}; `tcpffee disable {}` moves them",
             shell_word(&group.settings.handle())
         )
     }

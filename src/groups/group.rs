@@ -6,8 +6,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::{
-    FirstCheck, GroupCounters, HOLD_REASON, SharedStatus, Status, StatusOverride, StickId, Target,
-    Targets, override_reason,
+    FirstCheck, GroupCounters, HOLD_REASON, SharedStatus, StandingOrder, Status, StatusOverride,
+    StickId, Target, Targets, override_reason,
 };
 use crate::config::addresses::plain_name;
 use crate::config::{
@@ -55,7 +55,7 @@ pub struct Group {
     /// The status that the health checks give the group.
     pub health: Arc<SharedStatus>,
     /// The status set by `tcpffee drain`, `disable` or `enable`, or by a failed check with
-    /// `rise = "manual"`. A reload clears it, unless it was set with `--keep` or by such a check.
+    /// `rise = "manual"`. A reload clears only the status of `enable`.
     pub status_override: Arc<StatusOverride>,
     /// The group's id in the stick table. It stays the same when the group is renumbered.
     pub(crate) stick_id: StickId,
@@ -89,7 +89,7 @@ impl Group {
             send_proxy: config.send_proxy,
             max_connections: config.max_connections,
             transparent: config.transparent,
-            status_override: Arc::new(counters.lasting_order.get().into()),
+            status_override: Arc::new(counters.saved_status.get().into()),
             counters,
             health,
             settings: Arc::clone(config),
@@ -134,6 +134,15 @@ impl Group {
     /// The current state of the health checks is ignored.
     pub fn intended_status(&self) -> Status {
         self.state().intended
+    }
+
+    pub(crate) fn order(&self) -> StandingOrder {
+        StandingOrder {
+            status: self.status_override.get().filter(|it| *it != Status::Up),
+            kept: self.counters.lasting_order.get(),
+            is_hold: self.counters.has_hold(),
+            commands: self.counters.order_commands(),
+        }
     }
 
     /// Returns the group's weight for new clients: the weight that the cluster has agreed on, or

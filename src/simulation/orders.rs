@@ -72,12 +72,36 @@ fn an_order_applies_to_the_groups_of_a_dead_node() {
 }
 
 #[test]
-fn a_plain_order_ends_at_a_reload_even_if_a_dead_node_had_it() {
+fn a_plain_order_outlasts_reloads_and_the_restart_of_its_node() {
     let mut world = started(3);
     order(&mut world, 2, X, Draining, false);
-    world.switch_off(2, FOREVER);
+    world.switch_off(2, 100);
     reload(&mut world, &[1], File::default());
-    assert_eq!(status(&world, 0, X), Some(Up));
+    world.run(3_000);
+    assert_eq!(
+        [0, 2].map(|host| status(&world, host, X)),
+        [Some(Draining); 2]
+    );
+}
+
+#[test]
+fn a_plain_order_ends_when_no_running_node_has_its_group() {
+    for (removed_on, is_other_dead, expected) in [
+        (&[0][..], false, Draining),
+        (&[0, 1], false, Draining),
+        (&[0, 1], true, Up),
+        (&[0, 1, 2], false, Up),
+    ] {
+        let mut world = started(3);
+        order(&mut world, 0, X, Draining, false);
+        if is_other_dead {
+            world.switch_off(2, FOREVER);
+        }
+        reload(&mut world, removed_on, without_x());
+        world.run(if is_other_dead { 70_000 } else { 2_000 });
+        reload(&mut world, removed_on, File::default());
+        assert_eq!(status(&world, 0, X), Some(expected), "{removed_on:?}");
+    }
 }
 
 #[test]

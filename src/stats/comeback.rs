@@ -4,8 +4,9 @@ use serde::{Deserialize, Serialize};
 
 use super::api::Statistics;
 use crate::control::WITNESS_REFUSAL;
-use crate::control::command::WaitStart;
-use crate::groups::{Status, StickId};
+use crate::control::command::{SeenOrders, WaitStart};
+use crate::groups::{Group, Status, StickId};
+use crate::proxy::generation::Generation;
 
 /// The maximum number of checked targets that one message names.
 const MAX_NAMED_TARGETS: usize = 3;
@@ -26,6 +27,9 @@ pub(crate) struct Comeback {
     pub is_kept_out: bool,
     /// Whether this node belongs to a cluster, but cannot pass orders on to the other nodes now.
     pub lacks_leader: bool,
+    /// Whether an operator has drained or disabled the group since the wait began.
+    #[serde(default)]
+    pub is_overruled: bool,
 }
 
 impl Statistics {
@@ -38,11 +42,12 @@ impl Statistics {
         if generation.config.is_witness {
             return Err(WITNESS_REFUSAL.to_owned());
         }
-        let begun = match begun {
+        let mut begun = match begun {
             Some(begun) => begun,
             None => WaitStart {
                 stick_id: generation.groups.find(wanted)?.stick_id.0,
                 at: self.sources.clock.now(),
+                orders: None,
             },
         };
         let cluster = self.sources.cluster.as_ref();
@@ -57,8 +62,13 @@ impl Statistics {
                 not_up: removed,
                 is_kept_out: true,
                 lacks_leader,
+                is_overruled: false,
             });
         };
+        let seen = *begun.orders.get_or_insert_with(|| SeenOrders {
+            commands: group.counters.order_commands(),
+            log_index: cluster.map_or(0, |it| it.node.replica().applied().0),
+        });
         let checks = self.sources.health.awaited_checks(group, begun.at);
         let obstacle = if group.settings.has_deciding_check() {
             let remedy = "run the command on another proxy, or without --wait";
@@ -83,7 +93,29 @@ impl Statistics {
             not_up,
             is_kept_out,
             lacks_leader,
+            is_overruled: self.has_later_order(&generation, group, seen),
         })
+    }
+
+    /// Returns whether an operator has drained or disabled `group` after the orders in `seen`.
+    pub(crate) fn has_later_order(
+        &self,
+        generation: &Generation,
+        group: &Group,
+        seen: SeenOrders,
+    ) -> bool {
+        // Ignore this node's own entries in the Raft log. An order from before the wait may get
+        // there late, and a later one has been counted as a command.
+        let is_logged = self.sources.cluster.as_ref().is_some_and(|cluster| {
+            let (roles, own) = (cluster.node.replica().roles(), cluster.node.identity().node);
+            let mut groups = generation.identified_groups();
+            let found = groups.find(|(it, _)| it.id == group.id);
+            let logged = found.and_then(|(_, identity)| roles.orders.get(&identity));
+            logged.is_some_and(|it| {
+                it.by != own && it.at.0 > seen.log_index && it.order.is_drain_or_disable()
+            })
+        });
+        is_logged || group.counters.order_commands() > seen.commands
     }
 }
 

@@ -307,11 +307,9 @@ fn fate_of_client(
     })
 }
 
+/// Returns a warning if `enable` overrides the group's configuration, because a reload ends that.
 fn ending_order(group: &Group) -> Option<String> {
-    let status = group
-        .status_override
-        .get()
-        .filter(|&it| Some(it) != group.counters.lasting_order.get())?;
+    let status = group.status_override.get().filter(|&it| it == Status::Up)?;
     Some(format!(
         "{} would no longer be {}",
         group.title(),

@@ -19,7 +19,7 @@ use crate::config::{GroupId, ProcessSettings};
 use crate::groups::discovery::{Discovery, DiscoveryInputs, Listing, Server};
 use crate::groups::saved_groups::{GroupUpdate, Renumbering, SavedGroups, identities_of_name};
 use crate::groups::state::batch;
-use crate::groups::{Group, GroupRegistry, Groups, HOLD_REASON, Status};
+use crate::groups::{Group, GroupRegistry, Groups, HOLD_REASON, StandingOrder, Status};
 use crate::health::SharedChecks;
 use crate::proxy::generation::Generation;
 use crate::stick_table::replicated::node::Sending;
@@ -31,8 +31,7 @@ use crate::util::disk_watch::HANGS_AFTER;
 /// The reason why the process replaces its current settings and groups (its `Generation`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Cause {
-    /// The configuration file has changed. Drain, disable and enable orders end, unless they were
-    /// given with `--keep`.
+    /// The configuration file has changed. It applies again where `enable` has overridden it.
     Reload,
     /// The file is unchanged, but `discover` has added, changed or removed groups.
     Discovery,
@@ -77,8 +76,8 @@ pub(crate) struct GroupManager {
 
 impl GroupManager {
     /// Creates the manager at the start of the process, and saves the initial `groups`. In a
-    /// cluster, queues the drain, disable and enable orders that the previous process could not
-    /// send to the Raft log. `generation` must already contain `groups`.
+    /// cluster, queues the drain, disable and enable orders that earlier processes, also standalone
+    /// ones, could not send to the Raft log. `generation` must already contain `groups`.
     pub fn start(
         (saved, groups): (SavedGroups, GroupUpdate),
         discovery: Discovery,
@@ -100,14 +99,12 @@ impl GroupManager {
         }
         manager.save_addresses();
         manager.saved.write_in_background();
-        if let Some((link, mut orders)) = link.as_ref().zip(orders) {
+        if let Some((link, orders)) = link.as_ref().zip(orders.as_mut()) {
             if manager.saved.has_cluster_ids() {
                 link.confirm_ids();
             }
             let mut unsent = BTreeMap::from_iter(manager.saved.unsent());
             // Take each unsent drain or disable order from the running group, if that group exists.
-            // After an upgrade, the group also has the orders given without `--keep`, which are not
-            // on disk.
             for (group, identity) in generation.identified_groups() {
                 if unsent.remove(&identity).is_some() {
                     orders.give(OwnOrder::of(group, identity), false);
@@ -117,6 +114,8 @@ impl GroupManager {
                 orders.give_saved(group, lasting);
             }
         }
+        // At an upgrade, the old process may hand over orders that are not on disk.
+        manager.save_orders_of(generation, orders.as_deref_mut());
         manager
     }
 
@@ -180,9 +179,8 @@ impl GroupManager {
         self.saved.file().retry();
     }
 
-    /// Applies a reloaded configuration; `new` is `None` if the file is unchanged. Drain and
-    /// disable orders given without `--keep` end, in a cluster on all nodes. A cluster keeps the
-    /// orders of groups that this reload removes, because other nodes may still have those groups.
+    /// Applies a reloaded configuration; `new` is `None` if the file is unchanged. The file
+    /// applies again where `enable` has overridden it. Drain and disable orders stay.
     pub fn reload(
         &mut self,
         process: &mut dyn Process,
@@ -191,8 +189,7 @@ impl GroupManager {
         let link = self.cluster.clone();
         let mut orders = link.as_ref().map(|it| it.orders());
         let old = process.in_force();
-        // Save the current `--keep` orders first, because the rebuilt groups take theirs from the
-        // saved copy.
+        // Save the current orders first, because the rebuilt groups take theirs from the saved copy.
         self.save_orders_of(&old, orders.as_deref_mut());
         let groups = if let Some(new) = new {
             let mut discovery = self.discovery.clone();
@@ -204,13 +201,9 @@ impl GroupManager {
         } else {
             self.saved.update_for(&old.config)
         };
-        if let Some((link, orders)) = link.as_ref().zip(orders.as_mut()) {
-            let removed = &groups.identities().removed;
-            orders.end_plain(&link.log(), |group| !removed.contains(&group));
-        }
         let renumbering = self.save(groups, orders.as_deref_mut());
         if new.is_none() {
-            batch(|| orders::keep_lasting(process, &self.saved));
+            batch(|| orders::end_enables(process));
         }
         self.save_orders_of(&process.in_force(), orders.as_deref_mut());
         Ok(renumbering)
@@ -230,12 +223,6 @@ impl GroupManager {
             if let Ok(groups) =
                 batch(|| self.publish(process, Cause::Discovery, discovery.expand(&before.config)))
             {
-                // End the removed groups' drain and disable orders, except those given with
-                // `--keep`. A new server at the same address must not inherit them.
-                if let Some((link, orders)) = link.as_ref().zip(orders.as_mut()) {
-                    let removed = &groups.identities().removed;
-                    orders.end_plain(&link.log(), |group| removed.contains(&group));
-                }
                 self.save(groups, orders.as_deref_mut());
             }
         }
@@ -290,9 +277,9 @@ impl GroupManager {
         self.save(groups, Some(&mut orders));
     }
 
-    /// Carries out `drain`, `disable` or `enable` for the group named `wanted`. The status lasts
-    /// until the next reload, or with `keep` until `tcpffee enable`. `wait_for_cluster` must wait
-    /// briefly for the cluster to apply the order.
+    /// Carries out `drain`, `disable` or `enable` for the group named `wanted`. With `keep`, the
+    /// order outlasts the group's removal. `wait_for_cluster` must wait briefly for the cluster to
+    /// apply the order.
     ///
     /// # Errors
     /// `wanted` does not name exactly one group, or a `--keep` order cannot be saved.
@@ -373,12 +360,11 @@ impl GroupManager {
         if status == Status::Up || group.counters.lasting_order.get() >= Some(status) {
             return;
         }
-        self.saved.set_lasting_order(id, Some(status), true);
+        let order = group.order().after_hold(status);
+        self.saved.set_orders(&BTreeMap::from([(id, order)]));
         batch(|| {
-            group.counters.set_lasting_order(Some(status), true);
-            group
-                .status_override
-                .set(group.status_override.get().max(Some(status)));
+            group.counters.set_order(order);
+            group.status_override.set(order.status);
             process.report_change(id, HOLD_REASON, Level::Warn);
         });
         self.send_order(&generation, group, orders.as_deref_mut(), false);
@@ -423,7 +409,7 @@ impl GroupManager {
             self.save_orders_of(generation, Some(orders));
             has_ended
         } else {
-            self.saved.end_order_of_removed(wanted).is_some()
+            self.saved.end_order_of_removed(wanted)
         }
     }
 
@@ -480,25 +466,19 @@ impl GroupManager {
         self.saved.save(groups)
     }
 
-    /// Saves each group's `--keep` order, even if another node received it, and whether it still
-    /// has to be sent to the Raft log. Does nothing on a standalone node.
+    /// Saves each group's drain or disable order, even if another node received it. In a cluster,
+    /// also saves whether the order still has to be sent to the Raft log.
     fn save_orders_of(&mut self, generation: &Generation, orders: Option<&mut Orders>) {
-        let Some(orders) = orders else { return };
-        self.saved.save_orders(
-            |group, number, saved| {
-                let lasting = match number.and_then(|it| generation.groups.get(it)) {
-                    Some(configured) => configured.counters.lasting_order.get(),
-                    None => orders.of_removed(group, saved),
-                };
-                (lasting, orders.has_queued_operator_order(group))
-            },
-            |id| {
-                generation
-                    .groups
-                    .get(id)
-                    .is_some_and(|it| it.counters.has_hold())
-            },
-        );
+        let in_cluster = orders.map(|orders| {
+            move |group, of_removed: Option<&mut StandingOrder>| {
+                if let Some(saved) = of_removed {
+                    saved.kept = orders.of_removed(group, saved.kept);
+                    *saved = saved.after_removal();
+                }
+                orders.has_queued_operator_order(group)
+            }
+        });
+        self.saved.copy_orders(&generation.groups, in_cluster);
     }
 
     /// Updates `discovery` from the latest DNS results and from the other nodes' findings. Returns

@@ -2,9 +2,9 @@
 //!
 //! The ordered status is stored beside the configured status
 //! ([`StatusOverride`](crate::groups::StatusOverride)). It acts like a status from a health check:
-//! the change is logged, and `on_disabled` and `drain_timeout` apply. The next successful reload
-//! ends the order. An order given with `--keep` is *lasting*: it is stored in [`SavedGroups`], and
-//! survives reloads and restarts.
+//! the change is logged, and `on_disabled` and `drain_timeout` apply. A drain or disable order is
+//! stored in [`SavedGroups`], and lasts until `enable`. An `enable` overrides the configuration
+//! until the next successful reload.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -14,10 +14,9 @@ use log::Level;
 
 use super::groups::Process;
 use crate::config::GroupId;
-use crate::groups::saved_groups::SavedGroups;
+use crate::groups::saved_groups::{Renumbering, SavedGroups};
 use crate::groups::state::batch;
-use crate::groups::{Group, Groups, HOLD_REASON, Status, override_reason};
-use crate::proxy::Proxy;
+use crate::groups::{Group, Groups, HOLD_REASON, StandingOrder, Status, override_reason};
 use crate::proxy::generation::Generation;
 
 /// The time within which a full or read-only disk refuses a write. An order with `--keep` waits
@@ -46,10 +45,9 @@ pub struct Report {
 /// operator.
 pub struct Given {
     status: Status,
-    lasting: Option<Status>,
     status_before: Status,
     is_new: bool,
-    /// Whether the order has `--keep`, or has ended such an order.
+    /// Whether this is a drain or disable order, or has ended one.
     pub must_be_saved: bool,
 }
 
@@ -66,7 +64,7 @@ impl Given {
         let has_changed = self.is_new || group.status() != self.status_before;
         let text = describe_change(group, self.status_before, has_changed);
         let mut lines = warnings(generation, group, self.status);
-        lines.extend(duration(group, self.lasting));
+        lines.extend(duration(group));
         lines.extend(unsaved.filter(|_| self.must_be_saved).map(unsaved_warning));
         Report { text, lines }
     }
@@ -78,8 +76,7 @@ fn unsaved_warning(error: &io::Error) -> String {
     )
 }
 
-/// Sets the status of `groups` on this node. The status lasts until the next reload or restart, or with
-/// `keep` until `tcpffee enable`.
+/// Sets the status of `groups` on this node. With `keep`, the order outlasts a group's removal.
 ///
 /// `is_logged` means that the cluster's Raft log will store the new status, so a failure to save
 /// the local copy is ignored.
@@ -93,87 +90,49 @@ pub fn give(
     (status, keep): (Status, bool),
     is_logged: bool,
 ) -> Result<Vec<Given>, String> {
-    let changes = Vec::from_iter(groups.iter().map(|&group| {
-        let before = Lasting {
-            status: saved_groups.order(group.id),
-            is_hold: group.counters.has_hold(),
-        };
-        (group, before, before.after_order(status, keep))
-    }));
-    let unsaved = Vec::from_iter(changes.iter().filter(|(_, before, after)| before != after));
-    for (group, _, after) in &unsaved {
-        saved_groups.set_lasting_order(group.id, after.status, after.is_hold);
-    }
+    let after = |group: &Group| group.order().after_command(status, keep);
+    let backup = saved_groups.backup();
+    saved_groups.set_orders(&groups.iter().map(|it| (it.id, after(it))).collect());
     if keep
         && !is_logged
-        && !unsaved.is_empty()
+        && groups
+            .iter()
+            .any(|it| it.order().kept != Some(status) || it.order().is_hold)
         && let Err(error) = saved_groups.file().await_saved(REFUSED_WITHIN)
         && error.kind() != io::ErrorKind::WouldBlock
     {
-        for (group, before, _) in unsaved {
-            saved_groups.set_lasting_order(group.id, before.status, before.is_hold);
-        }
+        saved_groups.restore(backup);
         return Err(format!(
             "the order cannot be saved, and nothing has changed: {error}; it works without --keep"
         ));
     }
-    let given = changes
-        .into_iter()
-        .map(|(group, before, after)| apply(process, group, (status, keep), before, after));
+    let given = groups
+        .iter()
+        .map(|it| apply(process, it, status, after(it)));
     Ok(batch(|| given.collect()))
 }
 
-/// A group's order that survives reloads and restarts.
-#[derive(Clone, Copy, PartialEq, Eq)]
-struct Lasting {
-    /// The ordered status, or `None` if the group has no such order.
-    status: Option<Status>,
-    /// Whether the order comes from a failed check with `rise = "manual"`.
-    is_hold: bool,
-}
-
-impl Lasting {
-    fn after_order(self, ordered: Status, keep: bool) -> Lasting {
-        let status = match ordered {
-            Status::Up => None,
-            ordered if keep => Some(ordered),
-            _ => self.status,
-        };
-        let is_hold = self.is_hold && !keep && status.is_some();
-        Lasting { status, is_hold }
-    }
-}
-
-/// Applies an order to a running group, whose lasting order changes from `before` to `after`.
-fn apply(
-    process: &dyn Process,
-    group: &Group,
-    (status, keep): (Status, bool),
-    before: Lasting,
-    after: Lasting,
-) -> Given {
+/// Applies the command that orders `status` to a running group, whose order becomes `after`.
+fn apply(process: &dyn Process, group: &Group, status: Status, after: StandingOrder) -> Given {
     // Store an override for `enable` only if the configuration drains or disables the group.
     // Otherwise just clear the override.
     let ordered = match status {
         Status::Up if group.configured() == Status::Up => None,
         status => Some(status),
     };
-    let status_before = group.status();
+    let (status_before, before) = (group.status(), group.order());
     let is_new = group.status_override.get() != ordered;
-    group
-        .counters
-        .set_lasting_order(after.status, after.is_hold);
+    group.counters.set_order(after);
     if is_new {
         group.status_override.set(ordered);
-        let reason = override_reason(status, after.status == Some(status));
+        let reason = override_reason(status, after.kept.is_some());
         process.report_change(group.id, reason, Level::Info);
     }
     Given {
         status,
-        lasting: after.status,
         status_before,
-        is_new: is_new || after.status != before.status,
-        must_be_saved: keep || after.status != before.status,
+        is_new: is_new || after.kept != before.kept,
+        must_be_saved: after != before,
     }
 }
 
@@ -264,27 +223,13 @@ fn warn_unserved(generation: &Generation) -> Option<String> {
 
 /// Returns a line that tells the operator how long the group's current drain, disable or enable
 /// order lasts, or `None` if it has none.
-fn duration(group: &Group, lasting: Option<Status>) -> Option<String> {
-    let ordered = group.status_override.get()?;
+fn duration(group: &Group) -> Option<String> {
     let id = group.settings.handle();
-    Some(match (ordered, lasting) {
-        (ordered, Some(lasting)) if ordered == lasting => {
-            format!("this applies through reloads and restarts, until `tcpffee enable {id}`")
-        }
-        (_, Some(lasting)) => format!(
-            "this applies until the next reload or restart; then it is {lasting} again, by the order \
-             `tcpffee {} {id} --keep`",
-            command(lasting)
-        ),
-        (Status::Up, None) => {
-            "this applies until the next reload or restart; to make it permanent, \
-                               remove `drain` and `disabled` from the configuration"
-                .to_owned()
-        }
-        (ordered, None) => format!(
-            "this applies until the next reload or restart; `tcpffee {} {id} --keep` makes it last",
-            command(ordered)
-        ),
+    Some(match group.status_override.get()? {
+        Status::Up => "this applies until the next reload or restart; to make it permanent, \
+                       remove `drain` and `disabled` from the configuration"
+            .to_owned(),
+        _ => format!("this applies through reloads and restarts, until `tcpffee enable {id}`"),
     })
 }
 
@@ -295,94 +240,74 @@ pub struct PreviousOrder {
     id: GroupId,
     title: String,
     status: Status,
-    is_lasting: bool,
+    is_kept: bool,
 }
 
 /// Returns the current drain, disable or enable order of every group that has one, for comparison
 /// after a reload.
-pub fn present_orders(groups: &Groups, saved_groups: &SavedGroups) -> Vec<PreviousOrder> {
+pub fn present_orders(groups: &Groups) -> Vec<PreviousOrder> {
     let orders = groups.iter().filter_map(|group| {
         let status = group.status_override.get()?;
         Some(PreviousOrder {
             id: group.id,
             title: group.title(),
             status,
-            is_lasting: saved_groups.order(group.id) == Some(status),
+            is_kept: group.order().kept.is_some(),
         })
     });
     orders.collect()
 }
 
-/// Ends each drain, disable or enable order that was given without `--keep`, and restores the
-/// group's saved `--keep` order, if any. This is for a reload of an unchanged file, which builds no
-/// new groups.
-pub fn keep_lasting(process: &dyn Process, saved_groups: &SavedGroups) {
+/// Makes the configuration apply again where `enable` has overridden it. This is for a reload of an
+/// unchanged file, which builds no new groups.
+pub fn end_enables(process: &dyn Process) {
     for group in process.in_force().groups.iter() {
-        let lasting = saved_groups.order(group.id);
-        let ordered = group.status_override.get();
-        if ordered == lasting {
-            continue;
+        if group.status_override.get() == Some(Status::Up) {
+            group.status_override.set(None);
+            let reason = format!("no longer {}: a reload", override_reason(Status::Up, false));
+            process.report_change(group.id, &reason, Level::Info);
         }
-        group.status_override.set(lasting);
-        let reason = match (lasting, ordered) {
-            (Some(_), _) if group.state().is_held => HOLD_REASON.to_owned(),
-            (Some(lasting), _) => override_reason(lasting, true).to_owned(),
-            (None, Some(ordered)) => {
-                format!("no longer {}: a reload", override_reason(ordered, false))
-            }
-            (None, None) => continue,
-        };
-        process.report_change(group.id, &reason, Level::Info);
     }
 }
 
-/// Returns one line for each of the `previous` drain, disable and enable orders. The line tells
-/// whether the reload has ended the order, and how to repeat it. `numbers` maps the old group ids
-/// to the new ids.
+/// Returns one line for each of the `previous` drain, disable and enable orders, which tells what
+/// the reload has done to that order.
 pub fn describe_after_reload(
     previous: &[PreviousOrder],
-    numbers: &BTreeMap<GroupId, GroupId>,
-    proxy: &Proxy,
-    saved_groups: &SavedGroups,
+    renumbering: &Renumbering,
+    generation: &Generation,
 ) -> Vec<String> {
-    let generation = proxy.in_force();
     let describe = |previous: &PreviousOrder| {
         let reason = override_reason(previous.status, false);
-        let group = numbers
-            .get(&previous.id)
-            .and_then(|&id| generation.groups.get(id));
-        let Some(group) = group else {
-            let order = if previous.is_lasting {
-                "the order will apply again if it comes back"
-            } else if generation.config.peers.is_empty() || previous.status == Status::Up {
-                "the order has ended"
-            } else {
-                "on nodes that still have it, the order applies until the next reload"
+        let find = |numbers: &BTreeMap<GroupId, GroupId>| {
+            generation.groups.get(*numbers.get(&previous.id)?)
+        };
+        let Some(group) = find(&renumbering.numbers) else {
+            let fate = match find(&renumbering.heir_numbers) {
+                _ if previous.status == Status::Up => "the order has ended",
+                Some(heir) => &format!("{} inherits the order", heir.title()),
+                None if previous.is_kept => "the order will apply again if it comes back",
+                None if generation.config.peers.is_empty() => "the order has ended",
+                None => "the order ends when no running node has the group",
             };
             return format!(
-                "{}, {reason}, is not configured any more; {order}",
+                "{}, {reason}, is not configured any more; {fate}",
                 previous.title
             );
         };
-        let title = group.title();
-        let id = group.settings.handle();
-        let command = command(previous.status);
-        match saved_groups.order(group.id) {
-            Some(lasting) if group.state().is_held => {
-                format!("{title} is {lasting}: {HOLD_REASON}")
-            }
-            Some(lasting) if lasting == previous.status => {
-                format!("{title} stays {lasting}, as ordered by `tcpffee {command} --keep`")
-            }
-            Some(lasting) => {
-                format!("{title} is no longer {reason}; it is {lasting} again, by a lasting order")
-            }
-            None if previous.status == Status::Up => format!(
-                "{title} is no longer {reason}; the configuration applies again. To repeat it: \
-                 tcpffee enable {id}"
+        let (title, order) = (group.title(), group.order());
+        match order.status {
+            Some(status) if group.state().is_held => format!("{title} is {status}: {HOLD_REASON}"),
+            Some(status) => format!(
+                "{title} stays {status}, as ordered by `tcpffee {}{}`",
+                command(status),
+                if order.is_plain() { "" } else { " --keep" }
             ),
             None => format!(
-                "{title} is no longer {reason}. To repeat it, and make it last: tcpffee {command} {id} --keep"
+                "{title} is no longer {reason}; the configuration applies again. To repeat it: \
+                 tcpffee {} {}",
+                command(previous.status),
+                group.settings.handle()
             ),
         }
     };

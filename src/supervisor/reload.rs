@@ -29,7 +29,7 @@ impl Supervisor {
     /// manager, the statistics and `reply`.
     pub(super) fn reload(&mut self, reply: Reply) {
         self.service_manager.reloading();
-        let orders = present_orders(&self.proxy.in_force().groups, self.groups.saved());
+        let orders = present_orders(&self.proxy.in_force().groups);
         let stamp = self.config_path.as_deref().and_then(FileStamp::of);
         let result = self.try_reload();
         self.statistics.file.note_read(stamp, &self.environment);
@@ -55,15 +55,14 @@ impl Supervisor {
                 for change in &changes {
                     log::info!("  {change}");
                 }
-                let (proxy, saved_groups) = (&self.proxy, self.groups.saved());
-                let orders =
-                    describe_after_reload(&orders, &renumbering.numbers, proxy, saved_groups);
+                let generation = self.proxy.in_force();
+                let orders = describe_after_reload(&orders, &renumbering, &generation);
                 for line in renumbering.warnings.iter().chain(&orders) {
                     log::warn!("  {line}");
                 }
                 self.statistics.note_reload(Ok(&changes));
                 // The log has the warnings about empty services already, with their line numbers.
-                let config = &proxy.in_force().config;
+                let config = &generation.config;
                 let warnings = config
                     .warnings_without_servers()
                     .chain(renumbering.warnings);

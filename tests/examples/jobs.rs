@@ -173,6 +173,24 @@ fn a_second_service_leaves_the_clients_of_the_first_alone() {
 
 #[test]
 #[ignore = "needs root"]
+fn a_second_service_overrides_the_settings_of_the_first() {
+    let [service, commands] = job("Add a second service");
+    let page = section();
+    let advice = page.split_once("in the new section:").unwrap().1;
+    let quoted = advice.split_once("\n\n").unwrap().0.split('`');
+    let overrides = Vec::from_iter(quoted.filter(|it| it.contains(" = "))).join("\n");
+    let file = "bind_addr = '127.0.0.1'\nports = 5280\nexpiration = 60\nservers = ['127.0.0.11']\n\
+                send_proxy = 'v2'\naccept_proxy_from = '127.0.0.1'\nallow = '192.0.2.0/24'\n";
+    let site = Site::start(file);
+    let _servers = [21, 22].map(|last| site.machine.server("mail", loopback(last), &[2525]));
+    site.machine
+        .configure(&format!("{file}{service}{overrides}\n"));
+    site.run(commands);
+    assert_eq!(site.machine.ask(loopback(1), proxy(2525)), "mail");
+}
+
+#[test]
+#[ignore = "needs root"]
 fn a_second_service_needs_no_expiration_at_the_top_level() {
     let [service, commands] = job("Add a second service");
     let file = "bind_addr = '127.0.0.1'\nports = 5280\nsticky = false\nservers = ['127.0.0.11']\n";

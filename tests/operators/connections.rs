@@ -167,7 +167,9 @@ fn hints_have_the_folder_that_the_user_gave() {
         .env("PATH", proxy::binary().parent().unwrap());
     let output = shell.args(["-c", hint]).output().unwrap();
     assert!(
-        String::from_utf8(output.stdout).unwrap().contains("--keep"),
+        String::from_utf8(output.stdout)
+            .unwrap()
+            .contains("Draining -> Up"),
         "{hint}"
     );
 }

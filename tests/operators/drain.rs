@@ -70,7 +70,7 @@ fn it_fails_if_the_drain_ends_and_says_how_everybody_leaves() {
     eventually("it drains", || {
         scene.list("groups")[0]["status"] == "Draining"
     });
-    scene.command("reload");
+    scene.command("enable a");
     expect(&waiting.join().unwrap(), 1, &["is Up again"]);
 }
 

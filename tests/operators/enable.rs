@@ -192,7 +192,46 @@ fn after_the_first_pass_it_enables_the_group_and_waits_for_rise() {
     scene.run("enable 0 --wait --timeout 1", 1, &parts);
 
     scene.run("disable 0", 0, &[]);
-    waiting.ends(1, &["was enabled, but is not Up", "it is Disabled"]);
+    waiting.ends(1, &["gave up", "that order stays"]);
+}
+
+#[test]
+fn a_later_order_ends_a_wait_that_learns_of_it_only_after_a_restart() {
+    for is_ordered in [true, false] {
+        let mut scene = Drained::with_check(SLOW_TO_FALL);
+        scene.stop_server();
+        let waiting = Waiting::start(&scene.proxy, "enable 0 --wait", "has failed");
+        let signal = |signal| kill_process(Pid::from_child(&waiting.child), signal).unwrap();
+        signal(Signal::STOP);
+        if is_ordered {
+            scene.run("drain 0", 0, &["nothing has changed"]);
+        }
+        scene.proxy.kill9();
+        let settings = Settings::new(&scene.block).group(0, scene.block.backend(0));
+        scene.proxy = scene
+            .proxy
+            .start_again(&settings.check(0, &http(SLOW_TO_FALL)));
+        scene.server.set_well(true);
+        signal(Signal::CONT);
+        if is_ordered {
+            waiting.ends(1, &["gave up"]);
+            assert_eq!(scene.statuses(), ["Draining"]);
+        } else {
+            waiting.ends(0, &["is Up after"]);
+        }
+    }
+}
+
+#[test]
+fn an_order_just_before_the_group_is_enabled_stays() {
+    let scene = Drained::with_check(SLOW_TO_FALL);
+    let answer = run_through_relay(scene.proxy.state(), "enable 0 --wait", |request| {
+        if request.contains(r#"{"enable":"#) {
+            scene.run("disable 0", 0, &[]);
+        }
+    });
+    expect(&answer, 1, &["gave up"]);
+    assert_eq!(scene.statuses(), ["Disabled"]);
 }
 
 #[test]
@@ -346,6 +385,64 @@ fn a_node_without_its_peer_enables_the_group_and_warns() {
 
 in_both_layouts! {
     a_held_group_comes_back_through_any_proxy,
+    only_a_later_drain_or_disable_of_the_group_ends_the_wait,
+}
+
+fn only_a_later_drain_or_disable_of_the_group_ends_the_wait(mut site: Site) {
+    let start = || HealthServer::start(network::server(0));
+    let server = site.cluster.network.servers.run(start);
+    server.set_well(false);
+    site.start(
+        "ports = 5290\ngroups.1.portmap = '$1'\n[groups.0]\nportmap = '$0'\n\
+         healthchecks = [{ port = 5294, http_target = '/', interval = 1, timeout = 1, rise = 1 }]",
+    );
+    // In a cluster, the commands wait on node 1, and the orders come from node 3.
+    let wait = || {
+        Waiting::start(
+            site.cluster.node(1).process(),
+            "enable 0 --wait",
+            "has failed",
+        )
+    };
+    site.command("drain 0");
+    for order in ["drain 0", "disable 0", "disable 0"] {
+        let waiting = wait();
+        site.expect(order, &[]);
+        waiting.ends(1, &["gave up", "that order stays"]);
+    }
+    site.wait_statuses(&["Disabled", "Up"]);
+
+    let waiting = [wait(), wait()];
+    for harmless in ["drain 1", "reload", "enable 0", "enable 1"] {
+        site.expect(harmless, &[]);
+    }
+    server.set_well(true);
+    for waiting in waiting {
+        waiting.ends(0, &["is Up after"]);
+    }
+}
+
+#[test]
+fn a_hold_ends_no_wait() {
+    let keys = "interval = 0.2\ntimeout = 0.2\nrise = 'manual'\nfall_action = 'Disabled'";
+    let settings = |block: &AddressBlock, fall: u32| {
+        let settings = Settings::new(block).group(0, block.backend(0));
+        settings.check(0, &http(&format!("{keys}\nfall = {fall}")))
+    };
+    let mut scene = Drained::with(|block, _| settings(block, 1000));
+    wait_check(&scene.proxy, |it| it["last_result"] == "passed");
+    scene.stop_server();
+    let waiting = Waiting::start(&scene.proxy, "enable 0 --wait", "has failed");
+    scene.proxy.reload_ok(&settings(&scene.block, 1));
+    eventually("the group is held", || {
+        scene
+            .proxy
+            .subcommand(&["status"])
+            .text
+            .contains("until tcpffee enable")
+    });
+    scene.server.set_well(true);
+    waiting.ends(0, &["is Up after"]);
 }
 
 fn a_held_group_comes_back_through_any_proxy(mut site: Site) {

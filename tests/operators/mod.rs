@@ -1,5 +1,5 @@
 //! The commands about single clients: `connections`, `sticks move`, `sticks import`, `sticks rebalance`,
-//! `drain --wait` and `enable --wait`, and the history of their moves.
+//! `drain --wait` and `enable --wait`, the history of their moves, and how long orders last.
 
 mod cluster;
 mod connections;
@@ -8,6 +8,7 @@ mod enable;
 mod history;
 mod import;
 mod moves;
+mod orders;
 mod rebalance;
 mod rebalance_chosen;
 mod unless_last;

@@ -270,6 +270,11 @@ impl Synchronizer {
                 .identified_groups()
                 .map(|(it, identity)| OwnOrder::of(it, identity));
             for (new, ordered) in orders.follow_direct(groups) {
+                if let Some(group) = generation.groups.of_stick(new.stick_id)
+                    && new.order.is_drain_or_disable()
+                {
+                    group.counters.count_order_command();
+                }
                 changes.extend(set_order(&generation, new, ordered));
                 link.wake_supervisor();
             }
@@ -292,7 +297,7 @@ impl Synchronizer {
             let groups: Vec<_> = groups
                 .map(|(it, identity)| OwnOrder::of(it, identity))
                 .collect();
-            let steps = orders.decide(&groups, log, own.node, !self.is_upgrade);
+            let steps = orders.decide(&groups, log, own.node);
             for (new, ordered) in steps.changes {
                 changes.extend(set_order(&generation, new, ordered));
             }

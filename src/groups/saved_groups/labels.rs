@@ -8,7 +8,7 @@
 use std::collections::{BTreeSet, HashMap};
 
 use super::matching::Matches;
-use super::{SavedGroup, groups_of};
+use super::{Renumbering, SavedGroup, groups_of};
 use crate::config::{GroupId, ProcessSettings, derived_ids};
 use crate::groups::{Status, StickId};
 use crate::util::stable_hash;
@@ -109,6 +109,9 @@ pub(crate) struct IdentityChanges {
     /// changed.
     pub renamed: Vec<(u64, u64)>,
     pub removed: BTreeSet<u64>,
+    /// The identity of a group whose service has vanished, and that of the group in a new service
+    /// that inherits its order.
+    pub heirs: Vec<(u64, u64)>,
     /// The `drain --keep` and `disable --keep` orders of groups that are renamed or return to the
     /// configuration. Each entry sets the order for one identity (hash of name or targets). An
     /// entry with `None` ends the order under a group's old identity.
@@ -117,8 +120,8 @@ pub(crate) struct IdentityChanges {
 
 impl IdentityChanges {
     /// Finds the groups whose identity (hash of name or targets) differs between `old` and `new`,
-    /// and the groups that are removed or return. `before` holds each new group's index in `old`.
-    pub(super) fn find(old: &[SavedGroup], new: &[SavedGroup], before: &[Option<usize>]) -> Self {
+    /// and the groups that are removed or return.
+    pub(super) fn find(old: &[SavedGroup], new: &[SavedGroup], matches: &Renumbering) -> Self {
         let (mut changes, old_identities) = (IdentityChanges::default(), saved_identities(old));
         let in_force = old
             .iter()
@@ -127,7 +130,11 @@ impl IdentityChanges {
         changes
             .removed
             .extend(in_force.filter_map(|(_, identity)| *identity));
-        for (identity, at) in saved_identities(new).into_iter().zip(before) {
+        let new_identities = saved_identities(new);
+        let identities =
+            |&(at, heir): &(usize, usize)| old_identities[at].zip(new_identities[heir]);
+        changes.heirs = matches.heirs.iter().filter_map(identities).collect();
+        for (identity, at) in new_identities.into_iter().zip(&matches.before) {
             let Some((identity, at)) = identity.zip(*at) else {
                 continue;
             };
@@ -138,14 +145,18 @@ impl IdentityChanges {
                     .extend((was != identity).then_some((was, identity)));
             }
             let was = old_identities[at].filter(|was| *was != identity);
-            if let Some(order) = old[at].order.filter(|_| old[at].is_gone || was.is_some()) {
+            if let Some(order) = old[at]
+                .order
+                .kept
+                .filter(|_| old[at].is_gone || was.is_some())
+            {
                 // End the drain or disable order under the group's old identity (hash of name or
                 // targets). Put that entry first, because a later entry may set another group's
                 // order under the same identity.
                 changes
                     .brought_along
                     .splice(..0, was.map(|was| (was, None)));
-                changes.brought_along.push((identity, Some(order.status())));
+                changes.brought_along.push((identity, Some(order)));
             }
         }
         changes

@@ -1,10 +1,10 @@
-//! Recognises groups whose number in the configuration has changed. Also saves *lasting orders*
-//! (`tcpffee drain --keep` and `disable --keep`), and the address in use of each host name.
+//! Recognises groups whose number in the configuration has changed. Also saves the orders of
+//! `tcpffee drain` and `disable`, and the address in use of each host name.
 //!
 //! The stick table refers to a group by its *stick id*, normally the number that the group had when
 //! it was first configured. The file `<stick table>.groups` records the groups that were last in
 //! force. When the configuration renumbers the groups, the node finds each group by its name or its
-//! targets, so the group keeps its clients and its lasting order.
+//! targets, so the group keeps its clients and its order.
 //!
 //! In a cluster all nodes must use the same stick ids, so the Raft log decides them. The file
 //! stores the cluster's stick ids separately from the stick ids that the node used while
@@ -19,12 +19,11 @@ use std::io::{self, ErrorKind};
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use crate::config::{GroupId, GroupSettings, Presence, ProcessSettings, ServiceId};
-use crate::groups::{GroupRegistry, Status, StickId};
+use crate::groups::{GroupRegistry, Groups, StandingOrder, Status, StickId};
 use crate::net::channel::invalid;
 use crate::util::kept_file::{Disk, KeptFile, RealDisk};
 use crate::util::state_file::{set_aside_now, with_suffix};
@@ -43,7 +42,7 @@ const MAX_FILE_BYTES: u64 = 64 << 20;
 const MAX_GONE: usize = 1_000;
 
 /// The file `<stick table>.groups` and its content: the groups that were last in force, each with
-/// its id in the stick table and any `drain --keep` or `disable --keep`.
+/// its id in the stick table and any drain or disable order.
 #[derive(Debug)]
 pub struct SavedGroups {
     file: KeptFile,
@@ -78,29 +77,24 @@ struct SavedGroup {
     /// For each host name, its addresses, beginning with the address in use.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     addresses: BTreeMap<String, Vec<IpAddr>>,
-    /// The drain or disable order that survives restarts (`--keep`), if the group has one.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    order: Option<LastingOrder>,
-    /// Whether `order` was set by a failed health check with `rise = "manual"`, not by an operator.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    is_hold: bool,
+    #[serde(flatten)]
+    order: StandingOrder,
     /// Whether the last drain, disable or enable order that this node received for the group has
-    /// yet to reach the cluster's Raft log.
+    /// yet to reach the cluster's Raft log. A standalone node sends it when it joins a cluster.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_unsent: bool,
+    /// Whether this standalone node was a cluster node before. The cluster's Raft log may then
+    /// still have an order for the group.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    has_left_cluster: bool,
     /// Whether the group has been removed from the configuration. Its `drain --keep` or
     /// `disable --keep` applies again if the group returns.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_gone: bool,
 }
 
-/// A drain or disable order that survives reloads and restarts, until `tcpffee enable`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-enum LastingOrder {
-    Drain,
-    Disable,
-}
+/// A copy of the saved groups, with which [`SavedGroups::restore`] undoes a change.
+pub(crate) struct Backup(Vec<SavedGroup>);
 
 /// The content of the `.groups` file. The groups are borrowed for writing.
 #[derive(Serialize, Deserialize)]
@@ -112,7 +106,7 @@ struct FileContent<Groups> {
 /// The error when the file `<stick table>.groups` exists but cannot be read.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "cannot read {}, which contains the orders of `tcpffee drain --keep`: {source}; make it readable \
+    "cannot read {}, which contains the orders of `tcpffee drain` and `disable`: {source}; make it readable \
      for this user, or move it away to start without them",
     path.display()
 )]
@@ -150,7 +144,7 @@ impl SavedGroups {
             Err(error) if error.kind() == ErrorKind::InvalidData => {
                 let aside = set_aside_now(&path);
                 log::error!(
-                    "{} is damaged ({error}): orders of `tcpffee drain --keep` are lost; {}",
+                    "{} is damaged ({error}): orders of `tcpffee drain` and `disable` are lost; {}",
                     path.display(),
                     match aside {
                         Ok(aside) => format!("it is kept as {}", aside.display()),
@@ -190,11 +184,19 @@ impl SavedGroups {
         let keeps_clients = config.peers.is_empty() || has_cluster_ids;
         let mut groups = groups_of(config);
         let renumbering = Renumbering::find(&self.groups, &groups, keeps_clients);
+        let has_left_cluster = config.peers.is_empty()
+            && (self.has_cluster_ids() || self.groups.iter().any(|it| it.has_left_cluster));
         for (group, before) in groups.iter_mut().zip(&renumbering.before) {
+            group.has_left_cluster = has_left_cluster;
             if let Some(before) = before.map(|at| &self.groups[at]) {
                 (group.order, group.is_unsent) = (before.order, before.is_unsent);
-                group.is_hold = before.is_hold;
                 group.addresses.clone_from(&before.addresses);
+            }
+        }
+        for &(old, heir) in &renumbering.heirs {
+            let (old, heir) = (&self.groups[old], &mut groups[heir]);
+            if old.has_order() {
+                (heir.order, heir.is_unsent) = (old.order, old.is_unsent);
             }
         }
         self.assign_stick_ids(&mut groups, &renumbering.before);
@@ -206,22 +208,28 @@ impl SavedGroups {
             };
             assign_cluster_ids(&mut groups, &known);
         }
-        let is_waiting = |&(at, group): &(usize, &SavedGroup)| {
-            group.has_order() && !renumbering.before.contains(&Some(at))
-        };
-        let waiting = self.groups.iter().enumerate().filter(is_waiting);
-        let mut gone: Vec<SavedGroup> = waiting
+        let passed_on = renumbering.heirs.iter().map(|&(old, _)| old);
+        let matched = renumbering.before.iter().flatten().copied();
+        let continued = BTreeSet::from_iter(matched.chain(passed_on));
+        let may_be_logged = has_left_cluster || !config.peers.is_empty();
+        let old = self.groups.iter().enumerate();
+        let mut gone: Vec<SavedGroup> = old
+            .filter(|(at, _)| !continued.contains(at))
             .map(|(_, group)| SavedGroup {
                 is_gone: true,
                 cluster_id: None,
+                order: group.order.after_removal(),
+                is_unsent: group.is_unsent && (may_be_logged || group.order.kept.is_some()),
+                has_left_cluster,
                 ..group.clone()
             })
+            .filter(SavedGroup::has_order)
             .collect();
         gone.drain(..gone.len().saturating_sub(MAX_GONE));
         let identities = if config.peers.is_empty() {
             IdentityChanges::default()
         } else {
-            IdentityChanges::find(&self.groups, &groups, &renumbering.before)
+            IdentityChanges::find(&self.groups, &groups, &renumbering)
         };
         groups.extend(gone);
         GroupUpdate {
@@ -314,7 +322,7 @@ impl SavedGroups {
         names.any(|addresses| addresses.len() > 1)
     }
 
-    /// Stores each group's saved stick id, and any `drain --keep` or `disable --keep`, in
+    /// Stores each group's saved stick id, and any drain or disable order, in
     /// `registry`. Call this before the groups are rebuilt from `config`, which must be the
     /// configuration in force.
     pub(crate) fn apply_to(&self, config: &ProcessSettings, registry: &GroupRegistry) {
@@ -334,34 +342,23 @@ impl SavedGroups {
         })
     }
 
-    /// Returns the status that the group's saved drain or disable order (`--keep`) gives it, or
-    /// `None` if it has no such order.
-    pub fn order(&self, id: GroupId) -> Option<Status> {
-        let mut groups = self.groups.iter();
-        let group = groups.find(|group| group.number == id.0 && !group.is_gone)?;
-        group.order.map(LastingOrder::status)
+    /// Saves the orders that an operator or a health check gives to groups on this node.
+    pub(crate) fn set_orders(&mut self, orders: &BTreeMap<GroupId, StandingOrder>) {
+        self.change(|groups| {
+            for group in groups.iter_mut().filter(|group| !group.is_gone) {
+                if let Some(&order) = orders.get(&GroupId(group.number)) {
+                    group.set_order(order);
+                }
+            }
+        });
     }
 
-    /// Sets and saves a group's lasting drain or disable order (`--keep`). `None` and `Up` end the
-    /// order.
-    ///
-    /// # Errors
-    /// Fails if the file cannot be written. The new order applies anyway, but a restart would bring
-    /// back the previous order.
-    pub fn set_order(&mut self, id: GroupId, order: Option<Status>) -> io::Result<()> {
-        self.set_lasting_order(id, order, false);
-        self.file.await_saved(Duration::ZERO)
+    pub(crate) fn backup(&self) -> Backup {
+        Backup(self.groups.clone())
     }
 
-    /// Sets and saves a group's lasting drain or disable order, like [`SavedGroups::set_order`].
-    /// `is_hold` is true if the order comes from a failed check with `rise = "manual"`, not from an
-    /// operator.
-    pub(crate) fn set_lasting_order(&mut self, id: GroupId, order: Option<Status>, is_hold: bool) {
-        let mut groups = self.groups.iter_mut();
-        let group = groups.find(|group| group.number == id.0 && !group.is_gone);
-        let Some(group) = group else { return };
-        (group.order, group.is_hold) = (order.and_then(LastingOrder::of), is_hold);
-        self.write();
+    pub(crate) fn restore(&mut self, Backup(before): Backup) {
+        self.change(|groups| *groups = before);
     }
 
     /// Returns the groups whose latest drain, disable or enable order has yet to reach the
@@ -371,40 +368,34 @@ impl SavedGroups {
         let groups = saved_identities(&self.groups).into_iter().zip(&self.groups);
         let unsent = groups.filter(|(_, it)| it.is_unsent);
         unsent
-            .filter_map(|(identity, it)| Some((identity?, it.order.map(LastingOrder::status))))
+            .filter_map(|(identity, it)| Some((identity?, it.order.kept)))
             .collect()
     }
 
-    /// Updates the saved drain and disable orders (`--keep`) from those of the cluster, and writes
-    /// the file if they have changed.
+    /// Saves the orders that the `running` groups have now, wherever those orders came from.
     ///
-    /// `order_of` receives a hash of the group's name or targets, the group's number (`None` for a
-    /// removed group), and its saved order. It returns the order in force, and whether that order
-    /// has yet to reach the Raft log. `has_hold` returns whether a group's order comes from a check
-    /// with `rise = "manual"`.
-    pub(crate) fn save_orders(
+    /// On a cluster node, `in_cluster` receives a hash of each group's name or targets, and the
+    /// saved order if the group has been removed. It may update that order, and returns whether
+    /// the group's order has yet to reach the Raft log.
+    pub(crate) fn copy_orders(
         &mut self,
-        mut order_of: impl FnMut(u64, Option<GroupId>, Option<Status>) -> (Option<Status>, bool),
-        has_hold: impl Fn(GroupId) -> bool,
+        running: &Groups,
+        mut in_cluster: Option<impl FnMut(u64, Option<&mut StandingOrder>) -> bool>,
     ) {
-        let mut has_changed = false;
-        for (identity, saved) in saved_identities(&self.groups)
-            .into_iter()
-            .zip(&mut self.groups)
-        {
-            let Some(identity) = identity else { continue };
-            let number = (!saved.is_gone).then_some(GroupId(saved.number));
-            let (order, is_unsent) =
-                order_of(identity, number, saved.order.map(LastingOrder::status));
-            let is_hold = number.map_or(saved.is_hold, &has_hold);
-            let now = (order.and_then(LastingOrder::of), is_hold, is_unsent);
-            has_changed |= now != (saved.order, saved.is_hold, saved.is_unsent);
-            (saved.order, saved.is_hold, saved.is_unsent) = now;
-        }
-        self.groups.retain(|it| !it.is_gone || it.has_order());
-        if has_changed {
-            self.write();
-        }
+        self.change(|groups| {
+            for (identity, saved) in saved_identities(groups).into_iter().zip(groups) {
+                if let Some(group) = running
+                    .get(GroupId(saved.number))
+                    .filter(|_| !saved.is_gone)
+                {
+                    saved.order = group.order();
+                }
+                if let Some((in_cluster, identity)) = in_cluster.as_mut().zip(identity) {
+                    saved.is_unsent =
+                        in_cluster(identity, saved.is_gone.then_some(&mut saved.order));
+                }
+            }
+        });
     }
 
     /// Finds the removed groups whose name or former number is `wanted`, and that still have a
@@ -412,7 +403,7 @@ impl SavedGroups {
     /// targets).
     pub(crate) fn removed_identities(&self, wanted: &str) -> Vec<u64> {
         let groups = saved_identities(&self.groups).into_iter().zip(&self.groups);
-        let found = groups.filter(|(_, it)| it.is_removed_as(wanted) && it.order.is_some());
+        let found = groups.filter(|(_, it)| it.is_removed_as(wanted));
         found.filter_map(|(identity, _)| identity).collect()
     }
 
@@ -427,14 +418,26 @@ impl SavedGroups {
     }
 
     /// Ends the `drain --keep` or `disable --keep` of a removed group whose name or former number
-    /// is `wanted`. Returns the result of saving the change, or `None` if there is no such group.
-    pub fn end_order_of_removed(&mut self, wanted: &str) -> Option<io::Result<()>> {
-        let before = self.groups.len();
-        self.groups.retain(|group| !group.is_removed_as(wanted));
-        (self.groups.len() < before).then(|| {
-            self.write();
-            self.file.await_saved(Duration::ZERO)
+    /// is `wanted`. Returns whether there was such an order.
+    pub fn end_order_of_removed(&mut self, wanted: &str) -> bool {
+        self.change(|groups| {
+            for group in groups.iter_mut().filter(|it| it.is_removed_as(wanted)) {
+                group.set_order(StandingOrder::default());
+            }
         })
+    }
+
+    /// Applies `change` to the groups' orders, and forgets the removed groups that have no order
+    /// left. Writes the file and returns `true` if anything has changed.
+    fn change(&mut self, change: impl FnOnce(&mut Vec<SavedGroup>)) -> bool {
+        let before = self.groups.clone();
+        change(&mut self.groups);
+        self.groups.retain(|it| !it.is_gone || it.has_order());
+        let has_changed = self.groups != before;
+        if has_changed {
+            self.write();
+        }
+        has_changed
     }
 
     fn write(&self) {
@@ -467,7 +470,7 @@ impl GroupUpdate {
         &self.identities
     }
 
-    /// Stores each group's new stick id, and any `drain --keep` or `disable --keep`, in `registry`.
+    /// Stores each group's new stick id, and any drain or disable order, in `registry`.
     /// Call this before the groups are built from `config`, which must be the configuration that
     /// this update was made for.
     pub(crate) fn apply_to(&self, config: &ProcessSettings, registry: &GroupRegistry) {
@@ -542,9 +545,8 @@ fn register(groups: &[SavedGroup], config: &ProcessSettings, registry: &GroupReg
         stick_ids(groups, SavedGroup::cluster_id)
     });
     for group in groups.iter().filter(|group| !group.is_gone) {
-        let order = group.order.map(LastingOrder::status);
         let counters = registry.of_configured(GroupId(group.number));
-        counters.set_lasting_order(order, group.is_hold);
+        counters.set_order(group.order);
     }
 }
 
@@ -553,21 +555,29 @@ impl SavedGroup {
         self.stick_id.unwrap_or(self.number)
     }
 
-    /// Returns whether the group has a `drain --keep` or `disable --keep`, or whether the end of
-    /// such an order has yet to reach the cluster's Raft log.
-    fn has_order(&self) -> bool {
-        self.order.is_some() || self.is_unsent
+    /// Stores an order that was given on this node. The end of an order needs to reach a Raft log
+    /// only if the node is or was in a cluster.
+    fn set_order(&mut self, order: StandingOrder) {
+        self.order = order;
+        self.is_unsent =
+            order.status.is_some() || self.has_left_cluster || self.cluster_id.is_some();
     }
 
-    /// Returns whether the group has been removed from the configuration, and had the name or
-    /// number `wanted`.
+    /// Returns whether the group has a drain or disable order, or whether the end of such an order
+    /// has yet to reach the cluster's Raft log.
+    fn has_order(&self) -> bool {
+        self.order.status.is_some() || self.is_unsent
+    }
+
+    /// Returns whether the group has been removed from the configuration, had the name or number
+    /// `wanted`, and still has its order.
     fn is_removed_as(&self, wanted: &str) -> bool {
         let names = [
             self.name.clone(),
             self.full_name(),
             Some(self.number.to_string()),
         ];
-        self.is_gone && names.contains(&Some(wanted.to_owned()))
+        self.is_gone && self.order.kept.is_some() && names.contains(&Some(wanted.to_owned()))
     }
 
     fn full_name(&self) -> Option<String> {
@@ -580,23 +590,6 @@ impl SavedGroup {
 
     fn cluster_id(&self) -> StickId {
         self.cluster_id.unwrap_or(StickId(self.number))
-    }
-}
-
-impl LastingOrder {
-    fn of(status: Status) -> Option<LastingOrder> {
-        match status {
-            Status::Up => None,
-            Status::Draining => Some(LastingOrder::Drain),
-            Status::Disabled => Some(LastingOrder::Disable),
-        }
-    }
-
-    fn status(self) -> Status {
-        match self {
-            LastingOrder::Drain => Status::Draining,
-            LastingOrder::Disable => Status::Disabled,
-        }
     }
 }
 

@@ -15,8 +15,8 @@ fn groups(lines: &[&str]) -> Vec<SavedGroup> {
             presence: Default::default(),
             name: (words[1] != "-").then(|| words[1].to_owned()),
             targets: words[2..].iter().map(|&word| word.to_owned()).collect(),
-            order: None,
-            is_hold: false,
+            order: StandingOrder::default(),
+            has_left_cluster: false,
             is_unsent: false,
             is_gone: false,
         }
@@ -198,16 +198,20 @@ fn an_order_stays_with_its_group_and_waits_for_a_removed_one() {
         &mut saved,
         &format!("[groups.0]\n{alder}[groups.1]\n{birch}"),
     );
-    saved.set_order(GroupId(1), Some(Status::Draining)).unwrap();
+    let kept = StandingOrder::default().after_command(Status::Draining, true);
+    saved.set_orders(&BTreeMap::from([(GroupId(1), kept)]));
+    let order = |saved: &SavedGroups, number| {
+        let mut groups = saved.groups.iter();
+        groups
+            .find(|it| it.number == number && !it.is_gone)?
+            .order
+            .status
+    };
 
     adopt(&mut saved, &format!("[groups.0]\n{birch}"));
-    assert_eq!(saved.order(GroupId(0)), Some(Status::Draining));
+    assert_eq!(order(&saved, 0), Some(Status::Draining));
     adopt(&mut saved, &format!("[groups.0]\n{alder}"));
-    assert_eq!(
-        saved.order(GroupId(0)),
-        None,
-        "the other group has that number"
-    );
+    assert_eq!(order(&saved, 0), None, "the other group has that number");
 
     // The `drain --keep` survives a restart, and applies again when its group returns under a new
     // number.
@@ -216,18 +220,15 @@ fn an_order_stays_with_its_group_and_waits_for_a_removed_one() {
         &mut saved,
         &format!("[groups.0]\n{alder}[groups.5]\n{birch}"),
     );
-    assert_eq!(saved.order(GroupId(5)), Some(Status::Draining));
-    assert!(
-        saved.end_order_of_removed("birch").is_none(),
-        "it is not gone"
-    );
+    assert_eq!(order(&saved, 5), Some(Status::Draining));
+    assert!(!saved.end_order_of_removed("birch"), "it is not gone");
     adopt(&mut saved, &format!("[groups.0]\n{alder}"));
-    saved.end_order_of_removed("birch").unwrap().unwrap();
+    assert!(saved.end_order_of_removed("birch"));
     adopt(
         &mut saved,
         &format!("[groups.0]\n{alder}[groups.1]\n{birch}"),
     );
-    assert_eq!(saved.order(GroupId(1)), None);
+    assert_eq!(order(&saved, 1), None);
 }
 
 #[test]
