@@ -130,7 +130,7 @@
             state: started
           when: not status_output.stdout
 
-        # A needless reload would end each `drain` or `disable` that was given without --keep.
+        # A needless reload would take a group out again that `tcpffee enable` has brought back against the file.
         - name: Reload if a setting has changed
           ansible.builtin.shell: |
             changes=$(tcpffee reload --dry-run) || exit

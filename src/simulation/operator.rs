@@ -25,13 +25,21 @@ pub struct Operator {
 #[derive(Clone, Copy, Debug, Default)]
 struct Order {
     lasting: Option<Status>,
-    /// Whether the last drain or disable order was given without `--keep`. It may then still
-    /// override the `--keep` order in `lasting`.
-    has_temporary_order: bool,
+    /// The status of an order without `--keep`, if the group has no kept order.
+    plain: Option<Status>,
+    /// Whether a node has lacked the group since `plain` was given, so that it may have ended.
+    may_have_ended: bool,
     /// The node on which the drain, disable or enable order was given. `None` once the Raft log has
     /// the order.
     unsent_on: Option<usize>,
     logged_at: u64,
+}
+
+impl Order {
+    /// Returns the status that the group's order must still have.
+    fn certain(self) -> Option<Status> {
+        self.lasting.or(self.plain.filter(|_| !self.may_have_ended))
+    }
 }
 
 impl Operator {
@@ -58,7 +66,7 @@ impl Operator {
         up.any(|it| {
             self.orders
                 .get(&it.server)
-                .is_none_or(|it| it.lasting.is_none() && !it.has_temporary_order)
+                .is_none_or(|it| it.lasting.or(it.plain).is_none())
         })
     }
 }
@@ -160,8 +168,8 @@ impl World {
             1 | 2 if self.operator.can_spare(server) => Status::Disabled,
             _ => Status::Up,
         };
-        // Always use `--keep` on a node that is behind. An order without `--keep` also sends the
-        // node's copy of the group's `--keep` order, which may be outdated.
+        // Always use `--keep` on a node that is behind. Whether an order without `--keep` is kept
+        // depends on the node's copy of the group's order, which may be outdated.
         let keep = !self.is_current(host) || self.rng.percent(70);
         let result = self.order(host, server, status, keep);
         if let Err(error) = result
@@ -194,10 +202,15 @@ impl World {
         self.history.note(self.now, event);
         result?;
         let order = self.operator.orders.entry(server).or_default();
-        (order.has_temporary_order, order.unsent_on) = (!keep && status != Status::Up, Some(host));
-        if !order.has_temporary_order {
-            order.lasting = Some(status).filter(|it| *it != Status::Up);
-        }
+        let ordered = Some(status).filter(|it| *it != Status::Up);
+        let is_kept = keep || order.lasting.is_some();
+        *order = Order {
+            lasting: ordered.filter(|_| is_kept),
+            plain: ordered.filter(|_| !is_kept),
+            may_have_ended: false,
+            unsent_on: Some(host),
+            logged_at: order.logged_at,
+        };
         Ok(())
     }
 
@@ -208,7 +221,10 @@ impl World {
     }
 
     fn note_sent_orders(&mut self) {
-        for order in self.operator.orders.values_mut() {
+        for (&server, order) in &mut self.operator.orders {
+            let mut proxies = self.hosts.iter().filter(|it| !it.machine.is_witness);
+            order.may_have_ended |=
+                order.plain.is_some() && proxies.any(|it| it.with_group(server, |_| ()).is_none());
             if order
                 .unsent_on
                 .is_some_and(|host| self.hosts[host].link.orders().is_queue_empty())
@@ -218,8 +234,8 @@ impl World {
         }
     }
 
-    /// Records a violation if a node has just connected to a server that was disabled with
-    /// `--keep`, although the node should know that by now, or to a server that must be held.
+    /// Records a violation if a node has just connected to a server that an operator has
+    /// disabled, although the node should know that by now, or to a server that must be held.
     pub(super) fn check_use(&mut self, host: usize, server: Server) {
         if self.held == Some(server) {
             self.history.fail(
@@ -234,7 +250,7 @@ impl World {
             .copied()
             .unwrap_or_default();
         let is_known = order.unsent_on.is_none() && self.now > order.logged_at + FOLLOWED_WITHIN_MS;
-        let is_disabled = order.lasting == Some(Status::Disabled) && !order.has_temporary_order;
+        let is_disabled = order.certain() == Some(Status::Disabled);
         if is_known
             && is_disabled
             && Capability::AppliedOrders.is_in(self.version)
@@ -278,7 +294,7 @@ impl World {
     }
 
     /// Restores all groups to the configuration and reloads every node. Then checks that each group
-    /// has the same id on all nodes, and exactly the `--keep` order that the operator has given.
+    /// has the same id on all nodes, and exactly the order that the operator has given.
     /// Call this after [`World::calm`].
     pub fn check_groups(&mut self) {
         self.operator
@@ -295,10 +311,22 @@ impl World {
         self.run(FOLLOWED_WITHIN_MS);
         let discovers = self.hosts[0].machine.odds.discover > 0;
         for server in Server::all().filter(|it| discovers || Server::IN_FILES.contains(it)) {
-            let lasting = self.operator.orders.get(&server).and_then(|it| it.lasting);
+            let order = self
+                .operator
+                .orders
+                .get(&server)
+                .copied()
+                .unwrap_or_default();
+            let is_left = |it: &Status| {
+                self.hosts[0].with_group(server, |group| group.order().status) == Some(Some(*it))
+            };
+            let (lasting, ordered) = (
+                order.lasting,
+                order.certain().or(order.plain.filter(is_left)),
+            );
             let first = self.hosts[0].with_group(server, |it| it.stick_id);
             let state = |group: &Group| {
-                let expected = group.configured().max(lasting.unwrap_or(Status::Up));
+                let expected = group.configured().max(ordered.unwrap_or(Status::Up));
                 let found = (
                     Some(group.stick_id),
                     group.counters.lasting_order.get(),
@@ -318,7 +346,7 @@ impl World {
                     .unwrap_or(Some("nothing".to_owned()))
                 {
                     let text = format!(
-                        "{server:?} is {first:?} with order {lasting:?}; node {number} has {found}"
+                        "{server:?} is {first:?} with {order:?}; node {number} has {found}"
                     );
                     self.history.fail(self.now, text);
                 }

@@ -81,7 +81,7 @@ pub enum StartError {
     /// The saved stick table cannot be read.
     #[error(transparent)]
     Load(#[from] save::LoadError),
-    /// The saved groups file, which holds the drain and disable orders given with `--keep`, cannot
+    /// The saved groups file, which holds the drain and disable orders, cannot
     /// be read.
     #[error(transparent)]
     SavedGroups(#[from] saved_groups::LoadError),

@@ -95,13 +95,20 @@ fn it_warns_about_a_new_service_name_denied_clients_and_orders_that_end() {
         &["expiration becomes shorter"],
     );
     scene.command(&format!("drain {}", scene.block.backend(0)));
-    expect(
-        &scene.proxy,
-        "reload --dry-run",
-        0,
-        &["no setting", "would no longer be drained"],
+    let forecast = scene.command("reload --dry-run");
+    assert!(
+        forecast.contains("no setting") && !forecast.contains("no longer"),
+        "{forecast}"
     );
     assert!(scene.warnings().contains("is Draining"));
+}
+
+#[test]
+fn it_warns_that_the_file_would_apply_again_after_enable() {
+    let scene = Scene::start(&format!("drain = true\n{FILE}"));
+    scene.command(&format!("enable {}", scene.block.backend(0)));
+    let parts = ["would no longer be enabled"];
+    expect(&scene.proxy, "reload --dry-run", 0, &parts);
 }
 
 #[test]

@@ -178,7 +178,7 @@ fn a_client_of_a_dead_server_is_told_why_it_stays() {
             "may fail",
             "no health check",
             "the target failed: Connection refused",
-            &format!("disable {own} --keep`"),
+            &format!("disable {own}`"),
         ],
     );
     scene.command("disable a");
@@ -398,7 +398,7 @@ fn a_client_at_a_server_that_fails_its_check_and_accepts_is_told_the_remedies() 
         &[
             "may fail",
             "/ready",
-            "`tcpffee disable a --keep`",
+            "`tcpffee disable a`",
             "fall_action = \"Disabled\"",
         ],
     );

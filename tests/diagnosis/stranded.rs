@@ -36,7 +36,7 @@ fn warnings(proxy: &Proxy) -> [String; 2] {
 
 #[track_caller]
 fn assert_advice(proxy: &Proxy, client: &str, group: &str, why: &str) {
-    let command = format!("disable {group} --keep`");
+    let command = format!("disable {group}`");
     for line in warnings(proxy) {
         for part in ["known clients stay", why, &command] {
             assert!(line.contains(part), "{part:?} is not in {line:?}");
@@ -59,7 +59,7 @@ fn assert_no_advice(scene: &Scene) {
 fn the_advice_moves_stranded_clients_and_outlasts_a_reload() {
     let in_file = format!("{CHECK}groups.a.drain = true");
     for (lines, order, why) in [
-        (CHECK, Some("drain a --keep"), "is drained"),
+        (CHECK, Some("drain a"), "is drained"),
         (&in_file, None, "is drained"),
         ("", None, "no health check"),
     ] {
@@ -69,7 +69,7 @@ fn the_advice_moves_stranded_clients_and_outlasts_a_reload() {
         }
         lose_server(&mut scene);
         assert_advice(&scene.proxy, &scene.block.client(0).to_string(), "a", why);
-        scene.command("disable a --keep");
+        scene.command("disable a");
         assert!(!scene.warnings().contains("known clients stay"));
         scene.command("reload");
         assert_eq!(scene.ask(0, 5280), "b");
@@ -126,12 +126,12 @@ fn logged_advice(option: &str) -> String {
 
 #[test]
 fn the_log_advises_commands_with_the_state_folder_of_its_process() {
-    assert_eq!(logged_advice(""), "tcpffee disable a --keep");
+    assert_eq!(logged_advice(""), "tcpffee disable a");
     let folder = tempfile::tempdir().unwrap();
     let folder = folder.path().display();
     assert_eq!(
         logged_advice(&format!("--state .{folder}")),
-        format!("tcpffee --state {folder} disable a --keep")
+        format!("tcpffee --state {folder} disable a")
     );
 }
 
@@ -143,7 +143,7 @@ fn the_log_of_an_instance_advises_commands_with_its_name() {
         host.mount_small_disk(folder.as_ref(), 1 << 20);
     }
     let advice = host.run(|| logged_advice("--name licences"));
-    assert_eq!(advice, "tcpffee --name licences disable a --keep");
+    assert_eq!(advice, "tcpffee --name licences disable a");
 }
 
 #[test]
@@ -185,7 +185,7 @@ fn in_a_pair_the_node_that_resets_the_clients_gives_the_advice() {
             assert_eq!(site.cluster.node_mut(2).reload(&config).code, 0);
             site.wait_statuses(&["Draining", "Up"]);
         } else if !check.is_empty() {
-            site.expect("drain 0 --keep", &[]);
+            site.expect("drain 0", &[]);
             site.wait_statuses(&["Draining", "Up"]);
         }
         dying.stop_listening();
@@ -199,7 +199,7 @@ fn in_a_pair_the_node_that_resets_the_clients_gives_the_advice() {
         let client = network::client(0).to_string();
         let node = site.cluster.node(1).process();
         assert_advice(node, &client, "0", why);
-        site.expect("disable 0 --keep", &[]);
+        site.expect("disable 0", &[]);
         site.expect("reload", &[]);
         site.command("reload");
         site.wait_statuses(&["Disabled", "Up"]);

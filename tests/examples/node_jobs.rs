@@ -154,7 +154,7 @@ fn a_restored_node_of_a_pair_gets_the_sticks_and_orders_of_the_survivor() {
     let pair = running_pair(&pair_file());
     let before = first_servers(&pair.switch);
     let ([broken, survivor], switch) = (pair.nodes, &pair.switch);
-    broken.ok("tcpffee drain 10.77.0.100 --keep");
+    broken.ok("tcpffee drain 10.77.0.100");
     // On a busy machine, a node can serve alone for a moment, and share its changes only later.
     eventually("the survivor has all sticks, and the order", || {
         let sticks = survivor.shell("tcpffee sticks export").text;
@@ -187,7 +187,7 @@ fn a_restored_standalone_node_gives_clients_their_old_servers() {
     let [back_up, _, import] = restore_commands();
     let broken = Site::start(&example_file());
     let before = [1, 2, 3].map(|last| broken.server_of(last));
-    broken.run("tcpffee drain birch --keep");
+    broken.run("tcpffee drain birch");
     broken.run(back_up);
     let [status, sticks] = ["cat status.txt", "cat sticks.txt"].map(|it| broken.run(it));
     drop(broken);
@@ -195,7 +195,7 @@ fn a_restored_standalone_node_gives_clients_their_old_servers() {
 
     let restored = Site::start(&example_file());
     restored.run(format!("cat >sticks.txt <<'END'\n{sticks}END"));
-    restored.run("tcpffee drain birch --keep");
+    restored.run("tcpffee drain birch");
     restored.run(import);
     // In this order, new clients would get other servers.
     for last in [3, 2, 1] {

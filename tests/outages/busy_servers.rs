@@ -113,7 +113,7 @@ fn a_replica_that_was_full_gets_the_writers_and_a_former_primary_stays_out() {
         });
 
         node.servers[0].signal(Signal::STOP);
-        command(&["disable", "--keep", "writer/10.0.0.11"]);
+        command(&["disable", "writer/10.0.0.11"]);
         redis_command(&node.direct_client(1), "REPLICAOF NO ONE");
         eventually("the new primary gets the writers", || {
             node.visit() == Some(1)

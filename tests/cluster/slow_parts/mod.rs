@@ -101,7 +101,7 @@ fn a_pair_with_a_hanging_disk_chooses_alike_shares_orders_and_rejoins() {
     cluster.wait_status(&PAIR, 2, "Up");
     order(&cluster, 1, &["drain", "3"]);
     cluster.wait_status(&PAIR, 3, "Draining");
-    order(&cluster, 2, &["reload"]);
+    order(&cluster, 2, &["enable", "3"]);
     cluster.wait_status(&PAIR, 3, "Up");
 
     disks[1].sync_in(0);

@@ -157,7 +157,7 @@ impl Forecaster<'_> {
         let others = candidates_for(groups, port, key, &[group.stick_id], now);
         if others.iter().any(|it| !it.fails_clients(now)) {
             forecast.advise(format!(
-                "to move the group's clients: `tcpffee disable {} --keep`",
+                "to move the group's clients: `tcpffee disable {}`",
                 shell_word(&group.settings.handle())
             ));
             if fails_but_accepts {

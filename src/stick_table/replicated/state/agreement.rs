@@ -67,7 +67,7 @@ pub(in super::super) struct Unusable {
 }
 
 /// The origin and duration of an order that drains or disables a group: from a health check with
-/// `rise = "manual"` (`Hold`), from an operator until the next reload (`Plain`), or from an
+/// `rise = "manual"` (`Hold`), from an operator without `--keep` (`Plain`), or from an
 /// operator with `--keep` (`Lasting`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum OrderKind {
