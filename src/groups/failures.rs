@@ -194,7 +194,7 @@ impl Groups {
             return String::new();
         }
         format!(
-            "; its known clients stay there, because {why}; `{program} disable {} --keep` moves them",
+            "; its known clients stay there, because {why}; `{program} disable {}` moves them",
             shell_word(&group.settings.handle())
         )
     }
