@@ -6,6 +6,7 @@ use std::os::fd::{AsFd, AsRawFd};
 use std::time::Duration;
 
 use nix::sys::socket::SockaddrStorage;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 
 /// Returns how many bytes in the socket's send queue the peer has not acknowledged yet (`SIOCOUTQ`,
@@ -22,6 +23,14 @@ pub fn unsent_bytes(socket: impl AsFd) -> io::Result<u32> {
     }
 }
 
+/// Returns which of the `wanted` events the socket has now, and whether it has an error or is closed.
+/// Does not wait, and leaves the error pending.
+pub(crate) fn pending_events(socket: impl AsFd, wanted: PollFlags) -> io::Result<PollFlags> {
+    let mut polled = [PollFd::new(&socket, wanted)];
+    poll(&mut polled, Some(&Timespec::default()))?;
+    Ok(polled[0].revents())
+}
+
 /// The kernel's information on whether a TCP connection's peer still responds (TCP_INFO, tcp(7)).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PeerState {
@@ -32,6 +41,17 @@ pub struct PeerState {
     pub unanswered: u32,
     /// Time since the last TCP segment arrived from the peer.
     pub silent: Duration,
+}
+
+impl From<&libc::tcp_info> for PeerState {
+    fn from(info: &libc::tcp_info) -> PeerState {
+        let silent_ms = info.tcpi_last_ack_recv.min(info.tcpi_last_data_recv);
+        PeerState {
+            has_unacknowledged: info.tcpi_unacked > 0 || info.tcpi_notsent_bytes > 0,
+            unanswered: u32::from(info.tcpi_retransmits) + u32::from(info.tcpi_probes),
+            silent: Duration::from_millis(u64::from(silent_ms)),
+        }
+    }
 }
 
 pub(crate) fn tcp_info(socket: impl AsFd) -> io::Result<libc::tcp_info> {
@@ -83,17 +103,6 @@ pub(crate) fn get_option<T: OptionValue>(
 /// report the number.
 pub fn queued_connections(listener: impl AsFd) -> usize {
     tcp_info(listener).map_or(0, |info| info.tcpi_unacked as usize)
-}
-
-/// Reads the state of a TCP connection's peer.
-pub fn peer_state(socket: impl AsFd) -> io::Result<PeerState> {
-    let info = tcp_info(socket)?;
-    let silent_ms = info.tcpi_last_ack_recv.min(info.tcpi_last_data_recv);
-    Ok(PeerState {
-        has_unacknowledged: info.tcpi_unacked > 0 || info.tcpi_notsent_bytes > 0,
-        unanswered: u32::from(info.tcpi_retransmits) + u32::from(info.tcpi_probes),
-        silent: Duration::from_millis(u64::from(silent_ms)),
-    })
 }
 
 /// Makes a TCP socket silently drop segments whose TTL or hop limit is below `hops` (IP_MINTTL,

@@ -8,6 +8,7 @@ use crate::logging::RateLimit;
 use crate::proxy::End;
 use crate::proxy::counters::SESSION_BOUNDS_US;
 use crate::proxy::worker::Context;
+use crate::stick_table::EntryRef;
 use crate::stick_table::route::StickTable;
 use crate::util::clock::Millis;
 
@@ -50,8 +51,12 @@ impl<T: Transport> Session<T> {
         self.release_slot(cx);
         cx.reactor.cancel(self.id);
         cx.lister.note_change(self.id, cx.now);
-        self.release_assignment(cx);
-        self.report_end(cx, end, T::connected(self));
+        self.release_stick(cx);
+        let connected = T::connected(self);
+        if self.assignment.is_some() && connected.is_some() {
+            self.count_connected(cx, -1);
+        }
+        self.report_end(cx, end, connected);
     }
 
     /// Counts and logs the end of the session, and records it if it is a failure. `connected` is
@@ -66,21 +71,19 @@ impl<T: Transport> Session<T> {
         self.log(end, connected, cx.now);
     }
 
-    /// Releases the session's reference to its stick, and subtracts the session from its group's
-    /// connection count.
-    fn release_assignment(&self, cx: &Context) {
-        let Some(assignment) = self.assignment else {
+    /// Releases the session's reference to its stick, which then expires as usual. The session keeps
+    /// its group.
+    pub(super) fn release_stick(&mut self, cx: &Context) {
+        let Some(assignment) = &mut self.assignment else {
             return;
         };
+        let stick = std::mem::replace(&mut assignment.stick, EntryRef::NONE);
         if !T::is_established(self) || self.is_silent() {
-            cx.shared.sticks.abandoned(assignment.stick, cx.now)
+            cx.shared.sticks.abandoned(stick, cx.now)
         } else if matches!(self.transport.bytes(), (1.., 1..)) {
-            cx.shared.sticks.closed(assignment.stick, cx.now)
+            cx.shared.sticks.closed(stick, cx.now)
         } else {
-            cx.shared.sticks.closed_empty(assignment.stick, cx.now)
-        }
-        if T::connected(self).is_some() {
-            self.count_connected(cx, -1);
+            cx.shared.sticks.closed_empty(stick, cx.now)
         }
     }
 

@@ -213,6 +213,11 @@ impl<T: Transport> Session<T> {
         self.check_guard(cx)
     }
 
+    /// Returns whether the session relays only while this node can confirm the client's stick.
+    pub(super) fn needs_permit(&self) -> bool {
+        self.guard.as_ref().is_some_and(|it| it.permit.is_some())
+    }
+
     fn check_guard(&mut self, cx: &mut Context) -> Step<bool> {
         // End the session if its server is silent and its client has moved to another group. Skip
         // this if the server has closed the connection, because a reset would drop the server's
@@ -238,7 +243,7 @@ impl<T: Transport> Session<T> {
             }
             Standing::Unknown => {
                 let since = *guard.halted_since.get_or_insert(cx.now);
-                if let Some((deadline, end)) = T::reset_deadline(self, cx, since)
+                if let Some((deadline, end)) = T::halted_deadline(self, cx, since)
                     && deadline <= cx.now
                 {
                     return Err(end);
@@ -280,6 +285,16 @@ impl<T: Transport> Session<T> {
 
     pub(super) fn is_probing(&self) -> bool {
         self.probe().is_some()
+    }
+
+    /// Returns whether the session has probed its server for at least `time`, and the group still
+    /// fails its health checks.
+    pub(super) fn has_probed_for(&self, cx: &Context, time: Duration) -> bool {
+        let since = self.probe().and_then(|probe| probe.since);
+        since.is_some_and(|since| cx.now.since(since) >= time)
+            && self
+                .group_in_force(cx)
+                .is_some_and(|it| it.state().may_be_dead)
     }
 
     /// Returns whether the group fails its health checks and the server has stopped responding or

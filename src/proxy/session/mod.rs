@@ -79,17 +79,18 @@ pub trait Transport: Sized {
 
     /// Returns whether data from the client is buffered and waits to be sent to the target.
     fn has_data(&self) -> bool;
-    /// Returns whether the client has disconnected while the session waits for a target.
+    /// Returns whether the client has disconnected without sending any data, while the session
+    /// waits for a target.
     fn has_left(&self) -> bool;
     /// Returns whether the client has ended its stream, and the server has not.
-    fn has_finished(&self) -> bool {
+    fn is_half_closed_by_client(&self) -> bool {
         false
     }
     /// Returns whether a reset from the client has been seen.
     fn is_reset(&self) -> bool;
-    /// If one side has reset the connection, returns when and why the session ends if it delivers
-    /// nothing from the time `since` on.
-    fn reset_deadline(
+    /// If one side has reset the connection, returns when and why a session ends that has been
+    /// halted from the time `since` on.
+    fn halted_deadline(
         _session: &Session<Self>,
         _cx: &Context,
         _since: Millis,
@@ -156,7 +157,7 @@ pub trait Transport: Sized {
     fn is_closed_by_server(_session: &Session<Self>) -> bool {
         false
     }
-    /// Returns whether the server has finished its stream, and its connection no longer exists.
+    /// Returns whether the server's connection no longer exists.
     fn has_server_left(_session: &Session<Self>) -> bool {
         false
     }

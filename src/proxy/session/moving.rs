@@ -173,7 +173,7 @@ impl HandedSession {
             let (copy, mut rest) =
                 repair::copy(attached.descriptor_at(stream.socket), is_udp, attached)?;
             copies.push((stream.socket, copy));
-            stream.has_ended |= rest.has_ended && !stream.is_reset;
+            stream.has_fin |= rest.has_fin && !stream.is_reset;
             stream.is_reset |= rest.is_reset;
             rest.is_reset = stream.is_reset;
             io::Result::Ok(rest)

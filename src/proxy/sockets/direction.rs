@@ -170,6 +170,9 @@ impl Direction {
     ) -> Pumped {
         let (mut end_follows, mut noted) = (false, self.bytes);
         loop {
+            if to.is_reset && self.flow != Flow::Ended {
+                return self.receiver_reset(to, io);
+            }
             let delivered = self.deliver_buffered(to, io);
             let before = std::mem::replace(&mut noted, self.bytes);
             // A sender that has finished cannot fill its buffer any further.
@@ -198,9 +201,6 @@ impl Direction {
                 self.peek_and_send(from, to, io, budget);
             } else if !self.splice_in(from, to, io, budget) {
                 end_follows = self.copy(from, to, io, budget);
-            }
-            if to.is_reset {
-                return self.receiver_reset(to, io);
             }
         }
     }
@@ -475,7 +475,7 @@ impl Direction {
                     // This proxy has declared the sender dead, although the kernel has not yet.
                     // Treat that as a reset.
                     self.flow = Flow::Resetting;
-                } else if from.has_ended {
+                } else if from.has_fin {
                     self.flow = Flow::Finishing;
                 }
                 None

@@ -12,7 +12,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
 use libc::{IPPROTO_TCP, SOL_SOCKET, c_int};
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::event::PollFlags;
 use rustix::net::{
     RecvFlags, SendFlags, Shutdown, SocketFlags, SocketType, connect, getpeername, getsockname,
     recv, send, shutdown, sockopt,
@@ -126,7 +126,7 @@ pub struct Rest {
     pub is_end_unsent: bool,
     /// Whether the peer's FIN has arrived after the unread bytes. The recreated socket will not
     /// report this end of stream.
-    pub has_ended: bool,
+    pub has_fin: bool,
     /// Whether the socket is no longer connected, so that its copy is [`SocketCopy::Closed`].
     /// `unread` and `is_reset` are filled in only for such a socket.
     pub is_closed: bool,
@@ -205,12 +205,11 @@ pub fn copy(
 fn rest_of_closed(socket: BorrowedFd<'_>) -> io::Result<Rest> {
     // Detect an error with poll(2) instead of reading it. Reading would clear the error, and the
     // session may still continue on this node.
-    let mut polled = [PollFd::new(&socket, PollFlags::empty())];
-    poll(&mut polled, Some(&Timespec::default()))?;
+    let events = sys::pending_events(socket, PollFlags::empty())?;
     Ok(Rest {
         unread: peek_unread(socket)?,
         is_closed: true,
-        is_reset: polled[0].revents().contains(PollFlags::ERR),
+        is_reset: events.contains(PollFlags::ERR),
         ..Rest::default()
     })
 }
@@ -242,7 +241,7 @@ fn copy_tcp(socket: BorrowedFd<'_>, attached: &mut Outgoing<'_>) -> io::Result<(
     let rest = Rest {
         unsent: written.split_off((queued - unsent) as usize),
         is_end_unsent,
-        has_ended: matches!(state, CLOSE_WAIT | CLOSING | LAST_ACK),
+        has_fin: matches!(state, CLOSE_WAIT | CLOSING | LAST_ACK),
         ..Rest::default()
     };
     let has = |flag| info.tcpi_options & flag != 0;

@@ -7,14 +7,13 @@ use std::time::Duration;
 use mio::event::Event;
 use mio::unix::SourceFd;
 use mio::{Interest, Poll};
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use rustix::io::{Errno, ioctl_fionread};
-use rustix::net::{Shutdown, shutdown, sockopt};
+use rustix::event::PollFlags;
+use rustix::io::Errno;
+use rustix::net::{RecvFlags, Shutdown, recv, shutdown, sockopt};
 
-use super::direction::BUFFER_BYTES;
 use super::pace::Pace;
 use crate::net::channel::{Descriptor, Incoming, Outgoing};
-use crate::net::sys;
+use crate::net::sys::{self, PeerState};
 use crate::proxy::worker::arena::Subject;
 
 /// One socket of a session, with the readiness and errors that have been seen on it.
@@ -40,8 +39,9 @@ pub struct Stream {
     /// socket itself cannot report that after a reset or an evacuation.
     ///
     /// A read that returns 0 is no proof of a FIN, because reads also do that after a reset. The
-    /// proof is a read-closed event without an error, or EPIPE as the socket's pending error.
-    pub has_ended: bool,
+    /// proof is a read-closed event without an error, or EPIPE as the socket's pending error, which
+    /// SO_ERROR or the first failed `send` returns.
+    pub has_fin: bool,
     nagle: Nagle,
     /// Whether this is a Unix socket. Such a socket cannot send a reset and needs no keep-alive.
     /// Its reads may be short although more data is queued, if the peer has sent descriptors.
@@ -68,9 +68,6 @@ enum Nagle {
 const MIN_UNANSWERED: u32 = 3;
 /// The number of retransmissions that take Linux at least 100 s.
 const RETRANSMITS_IN_100_S: u8 = 9;
-/// A peer with this many unread bytes in our socket may be blocked in a write. A single read
-/// removes any smaller number.
-const BLOCKED_BYTES: u64 = BUFFER_BYTES as u64;
 
 /// Whether the peer of a TCP connection still acknowledges data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -134,7 +131,7 @@ impl Stream {
             urgent: false,
             is_reset: false,
             is_lost: false,
-            has_ended: false,
+            has_fin: false,
             watched: Watch::Nothing,
             pace: Pace::default(),
         }
@@ -171,24 +168,28 @@ impl Stream {
         (!is_repeating).then(|| Duration::from_millis(info.tcpi_last_data_sent.into()))
     }
 
-    /// Returns how long ago the peer's latest bytes arrived. Returns `None` for a Unix socket.
-    pub fn time_since_arrival(&self) -> Option<Duration> {
-        let info = sys::tcp_info(&self.socket).ok()?;
-        Some(Duration::from_millis(info.tcpi_last_data_recv.into()))
-    }
-
-    /// Returns whether the peer has sent so many unread bytes that it may be blocked in a write.
-    pub fn may_be_blocked(&self) -> bool {
-        // TCP closes its window only if the receive buffer is over half full. Small packets or a
-        // small buffer reach that point with few bytes.
-        let memory = sys::get_option(&self.socket, libc::SOL_SOCKET, libc::SO_MEMINFO);
-        memory.is_ok_and(|[used, size]: [u32; 2]| used >= size / 2)
-            || ioctl_fionread(&self.socket).is_ok_and(|unread| unread >= BLOCKED_BYTES)
+    /// Reads and drops the bytes that the peer has sent, up to roughly `budget`. Returns their
+    /// number. The socket stays `readable` if it may have more.
+    pub fn drop_input(&mut self, buffer: &mut [u8], budget: usize) -> usize {
+        let mut dropped = 0;
+        while self.readable && dropped < budget {
+            // With MSG_TRUNC, TCP discards the bytes without copying them (tcp(7)).
+            match recv(&self.socket, &mut *buffer, RecvFlags::TRUNC) {
+                Ok((_, 0)) | Err(Errno::AGAIN) => self.readable = false,
+                Ok((_, len)) => dropped += len,
+                Err(Errno::INTR) => {}
+                Err(error) => {
+                    self.fail(error);
+                    break;
+                }
+            }
+        }
+        dropped
     }
 
     /// Returns whether the peer has reset the connection or vanished before the end of its stream.
     pub fn is_cut(&self) -> bool {
-        self.is_reset && !self.has_ended
+        self.is_reset && !self.has_fin
     }
 
     /// Returns whether this peer, which is gone, had closed normally and acknowledged everything,
@@ -197,7 +198,7 @@ impl Stream {
         // The kernel's count of unanswered keep-alive probes outlasts the reset. An evacuation's probe
         // is not counted, but its reset is then the only segment that the new socket has received.
         let was_probed = |it: libc::tcp_info| it.tcpi_probes > 0 || it.tcpi_segs_in <= 1;
-        self.has_ended
+        self.has_fin
             && sys::tcp_info(&self.socket).is_ok_and(was_probed)
             && sys::unsent_bytes(&self.socket).is_ok_and(|it| it == 0)
     }
@@ -228,16 +229,15 @@ impl Stream {
         if self.is_unix || self.is_reset {
             return PeerStatus::Settled;
         }
-        let Ok(state) = sys::peer_state(&self.socket) else {
+        let Ok(info) = sys::tcp_info(&self.socket) else {
             return PeerStatus::Settled;
         };
+        let state = PeerState::from(&info);
         // Wait a third longer for data that was sent late in the silence. The network may be back
         // already, while the kernel still pauses before its next retransmission.
-        let is_sent_late = || {
-            let retransmits = sys::tcp_info(&self.socket).map_or(0, |it| it.tcpi_retransmits);
-            (1..RETRANSMITS_IN_100_S).contains(&retransmits) && state.silent < patience * 4 / 3
-        };
-        if state.silent >= patience && state.unanswered >= MIN_UNANSWERED && !is_sent_late() {
+        let is_sent_late = (1..RETRANSMITS_IN_100_S).contains(&info.tcpi_retransmits)
+            && state.silent < patience * 4 / 3;
+        if state.silent >= patience && state.unanswered >= MIN_UNANSWERED && !is_sent_late {
             self.is_lost = true;
             self.is_reset = true;
             self.readable = true; // the peer may have sent bytes before it went silent
@@ -277,7 +277,7 @@ impl Stream {
     /// is EPIPE if the peer's FIN came before its reset.
     pub fn note_pending_error(&mut self, error: Errno) {
         // A lost peer's stream may have been cut here already, even if the peer returns to finish it.
-        self.has_ended |= error == Errno::PIPE && !self.is_lost;
+        self.has_fin |= error == Errno::PIPE && !self.is_lost;
         self.fail(error);
     }
 
@@ -288,9 +288,8 @@ impl Stream {
     }
 
     fn is_closed_without_error(&self) -> bool {
-        let mut polled = [PollFd::new(&self.socket, PollFlags::RDHUP)];
-        let is_polled = poll(&mut polled, Some(&Timespec::default())).is_ok();
-        is_polled && polled[0].revents() & (PollFlags::RDHUP | PollFlags::ERR) == PollFlags::RDHUP
+        sys::pending_events(&self.socket, PollFlags::RDHUP)
+            .is_ok_and(|it| it.contains(PollFlags::RDHUP) && !it.contains(PollFlags::ERR))
     }
 
     /// Updates a connected socket's state from an event, and reads its error if it has one.
@@ -315,7 +314,7 @@ impl Stream {
             self.writable = true;
         }
         // A reset closes the reading side too.
-        self.has_ended |= event.is_read_closed() && !self.is_reset;
+        self.has_fin |= event.is_read_closed() && !self.is_reset;
     }
 
     /// Registers the socket with the event loop for edge-triggered events, or changes its
@@ -345,8 +344,9 @@ pub struct HandedStream {
     is_unix: bool,
     pub is_reset: bool,
     is_lost: bool,
+    #[serde(rename = "has_ended")]
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub has_ended: bool,
+    pub has_fin: bool,
 }
 
 impl Stream {
@@ -357,16 +357,16 @@ impl Stream {
             is_unix: self.is_unix,
             is_reset: self.is_reset,
             is_lost: self.is_lost,
-            has_ended: self.has_ended,
+            has_fin: self.has_fin,
         }
     }
 
     pub fn take_over(handed: HandedStream, attached: &mut Incoming) -> io::Result<Stream> {
         let socket = attached.descriptor(handed.socket)?;
         Ok(Stream {
-            readable: handed.is_reset || handed.has_ended,
-            end_in_sight: handed.has_ended,
-            has_ended: handed.has_ended,
+            readable: handed.is_reset || handed.has_fin,
+            end_in_sight: handed.has_fin,
+            has_fin: handed.has_fin,
             is_reset: handed.is_reset,
             is_lost: handed.is_lost,
             ..Stream::new(socket, handed.nagle, handed.is_unix)

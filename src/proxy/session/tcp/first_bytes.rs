@@ -17,7 +17,7 @@ use crate::logging::RateLimit;
 use crate::net::first_message::{self, Found, Missing};
 use crate::net::proxy_protocol::{self, Addresses, Header, MAX_HEADER_BYTES, Tlvs};
 use crate::proxy::End;
-use crate::proxy::session::{Proxied, Session, State, Step};
+use crate::proxy::session::{Proxied, Session, State, Step, Transport};
 use crate::proxy::sockets::direction::{BUFFER_BYTES, Flow};
 use crate::proxy::sockets::pace::UNPACED_READ;
 use crate::proxy::sockets::stream::Watch;
@@ -63,27 +63,11 @@ impl Session<Tcp> {
     pub(super) fn read_proxy_header(&mut self, cx: &mut Context) -> Step {
         while self.transport.client.readable {
             let received = self.transport.to_target.buffered();
-            let is_first = received.is_empty();
             let room = MAX_HEADER_BYTES.saturating_sub(received.len());
-            let buffer = &mut cx.buffers.bytes[..room];
-            match recv(&self.transport.client.socket, buffer, RecvFlags::empty()) {
-                Ok((0, _)) if self.transport.client.is_cut() => return Err(End::ClientLeft),
-                Ok((0, _)) if self.may_lack_header() => return self.after_header(cx),
-                Ok((0, _)) if is_first => return Err(End::ClientLeft),
-                Ok((0, _)) => {
-                    let why = ": the connection ended within the header";
-                    return Err(self.refuse_with(cx, End::ProxyHeaderInvalid, &why));
-                }
-                Ok((len, _)) => {
-                    let bytes = &cx.buffers.bytes[..len];
-                    self.transport.to_target.buffer(bytes, &cx.shared.buffered);
-                }
-                Err(Errno::INTR) => continue,
-                Err(Errno::AGAIN) => {
-                    self.transport.client.readable = false;
-                    return Ok(());
-                }
-                Err(_) => return Err(End::ClientLeft),
+            match self.read_client(cx, room) {
+                None => return Ok(()),
+                Some(0) => return self.end_before_header(cx),
+                Some(_) => {}
             }
             match proxy_protocol::read(self.transport.to_target.buffered()) {
                 Ok(None) => {}
@@ -101,6 +85,19 @@ impl Session<Tcp> {
             }
         }
         Ok(())
+    }
+
+    /// Handles a stream that is finished or cut before a complete PROXY protocol header.
+    fn end_before_header(&mut self, cx: &mut Context) -> Step {
+        let (has_sent, is_cut) = (self.transport.has_data(), self.transport.client.is_cut());
+        if self.may_lack_header() && (has_sent || !is_cut) {
+            self.after_header(cx)
+        } else if has_sent && !is_cut {
+            let why = ": the connection ended within the header";
+            Err(self.refuse_with(cx, End::ProxyHeaderInvalid, &why))
+        } else {
+            Err(End::ClientLeft)
+        }
     }
 
     /// Applies a complete PROXY protocol header. If the header has addresses, its source becomes
@@ -183,18 +180,10 @@ impl Session<Tcp> {
             if missing == 0 {
                 break;
             }
-            let buffer = &mut cx.buffers.bytes[..missing.min(BUFFER_BYTES)];
-            match recv(&self.transport.client.socket, buffer, RecvFlags::empty()) {
-                Ok((0, _)) if self.transport.client.is_cut() => return Err(End::ClientLeft),
-                Ok((0, _)) => has_ended = true,
-                Ok((len, _)) => {
-                    let bytes = &cx.buffers.bytes[..len];
-                    self.transport.to_target.buffer(bytes, &cx.shared.buffered);
-                }
-                Err(Errno::INTR) => {}
-                Err(Errno::AGAIN) => self.transport.client.readable = false,
-                Err(_) => return Err(End::ClientLeft),
-            }
+            has_ended = self.read_client(cx, missing.min(BUFFER_BYTES)) == Some(0);
+        }
+        if has_ended && self.transport.client.is_cut() && !self.transport.has_data() {
+            return Err(End::ClientLeft);
         }
         let found = first_message::read(&part, self.transport.to_target.buffered(), has_ended);
         if found == Err(Missing::NeedMore) {
@@ -238,27 +227,34 @@ impl Session<Tcp> {
     /// Reads and buffers the bytes that the client has sent so far. Returns whether data, an end of
     /// stream or an error had arrived.
     pub(super) fn read_early(&mut self, cx: &mut Context) -> bool {
-        if cx.shared.buffered.is_full() {
-            return false;
-        }
-        let client = &mut self.transport.client;
-        let buffer = &mut cx.buffers.bytes[..UNPACED_READ];
-        match recv(&client.socket, buffer, RecvFlags::empty()) {
-            Ok((len, _)) if len > 0 => {
-                let bytes = &cx.buffers.bytes[..len];
-                self.transport.to_target.buffer(bytes, &cx.shared.buffered);
-                true
-            }
-            // This is the end of the stream. The relay will read it again later.
-            Ok(_) => true,
-            Err(Errno::AGAIN) => {
-                client.readable = false;
-                false
-            }
-            Err(_) => {
-                client.is_reset = true;
-                self.transport.to_target.flow = Flow::Resetting;
-                true
+        !cx.shared.buffered.is_full() && self.read_client(cx, UNPACED_READ).is_some()
+    }
+
+    /// Reads and buffers up to `limit` bytes from the client. Returns their number, which is 0 if the
+    /// stream is finished or cut, or `None` if nothing has arrived. The relay finds the end of the
+    /// stream again, and passes it on.
+    fn read_client(&mut self, cx: &mut Context, limit: usize) -> Option<usize> {
+        let Tcp {
+            client, to_target, ..
+        } = &mut self.transport;
+        let buffer = &mut cx.buffers.bytes[..limit];
+        loop {
+            match recv(&client.socket, &mut *buffer, RecvFlags::empty()) {
+                Ok((0, _)) => return Some(0),
+                Ok((len, _)) => {
+                    to_target.buffer(&buffer[..len], &cx.shared.buffered);
+                    return Some(len);
+                }
+                Err(Errno::INTR) => {}
+                Err(Errno::AGAIN) => {
+                    client.readable = false;
+                    return None;
+                }
+                Err(error) => {
+                    client.fail(error);
+                    to_target.flow = Flow::Resetting;
+                    return Some(0);
+                }
             }
         }
     }

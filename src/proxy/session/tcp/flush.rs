@@ -1,10 +1,11 @@
 //! Ends a connection after one side has reset it or has stopped responding. That side is *gone*.
-//! The other side, the *survivor*, first receives the remaining bytes.
+//! The other side, the *survivor*, first receives the remaining bytes, and may pause for
+//! `half_closed_timeout` or a shorter `idle_timeout`. It then gets the FIN, if one had arrived, and
+//! the reset.
 //!
-//! | the gone side's stream | the survivor may pause for | the survivor then gets |
-//! | --- | --- | --- |
-//! | is cut: no FIN has arrived | `RESET_PATIENCE` | a reset |
-//! | is finished: its FIN came first | `half_closed_timeout` or `idle_timeout` | a FIN, and then the reset |
+//! What the survivor writes meanwhile is dropped, so that it does not block in a write. A survivor
+//! that keeps writing may never read, and only the reset can stop it. So once it has written more
+//! than its *allowance*, it may pause only for [`SHORT_PATIENCE`].
 //!
 //! A sender that closes normally causes a reset too: its kernel forgets the connection after a
 //! minute, and resets our next keep-alive probe. That reset is not passed on, because some
@@ -12,24 +13,48 @@
 
 use std::time::Duration;
 
-use rustix::net::{RecvFlags, recv};
-
+use super::relay::earlier;
 use super::{Flush, Stage, Tcp};
 use crate::proxy::End;
-use crate::proxy::session::{Session, Side, State, Step, Transport};
+use crate::proxy::session::{Session, Side, State, Step};
 use crate::proxy::sockets::direction::Flow;
 use crate::proxy::sockets::stream::Stream;
 use crate::proxy::worker::Context;
 use crate::util::clock::Millis;
 
-/// How long the survivor may take no bytes of a cut stream. The limit also applies to a finished
-/// stream if the survivor is dead, or is blocked in a write that nobody reads.
-const RESET_PATIENCE: Duration = Duration::from_secs(5);
+/// How long a survivor that has exceeded its allowance may take no bytes.
+pub(super) const SHORT_PATIENCE: Duration = Duration::from_secs(5);
+/// The bytes that a survivor may write to a side that had finished its stream. If that stream is
+/// cut, the allowance is zero, because the first write would fail on a direct connection.
+const ALLOWANCE: u32 = 256 * 1024;
 /// The shortest and longest interval between checks of the survivor's send queue.
 const FLUSH_PAUSE_MS: (u32, u32) = (2, 100);
 /// The longest interval between checks of the send queue of a survivor that has taken no bytes for
-/// `RESET_PATIENCE`.
+/// `SHORT_PATIENCE`.
 const STALLED_PAUSE_MS: u32 = 1_000;
+
+/// The wait for a survivor, from the reset until the end of the session.
+#[derive(Clone, Copy, Debug, serde::Serialize, serde::Deserialize)]
+pub(super) struct Wait {
+    /// The time at which the reset was first seen, or at which the survivor exceeded its allowance.
+    since: Millis,
+    /// The bytes that the survivor may still write, or `None` if it has written more.
+    allowance: Option<u32>,
+}
+
+impl Wait {
+    fn note_dropped(&mut self, bytes: usize, now: Millis) {
+        let Some(before) = self.allowance else {
+            return;
+        };
+        self.allowance = u32::try_from(bytes)
+            .ok()
+            .and_then(|it| before.checked_sub(it));
+        if self.allowance.is_none() {
+            self.since = now;
+        }
+    }
+}
 
 impl Session<Tcp> {
     /// Starts to wait until `survivor` has acknowledged all bytes. An earlier reset would drop
@@ -38,26 +63,19 @@ impl Session<Tcp> {
         let State::Own(Stage::Relaying(mut relay)) = self.state else {
             return Ok(());
         };
-        let is_finished = self.has_fin_from(survivor.other());
-        let tcp = &mut self.transport;
-        let (receiver, to_survivor, back) = match survivor {
-            Side::Client => (
-                Some(&mut tcp.client),
-                &mut tcp.to_client,
-                &mut tcp.to_target,
-            ),
-            Side::Target => (self.target.as_mut(), &mut tcp.to_target, &mut tcp.to_client),
-        };
+        let gone = survivor.other();
+        let to_survivor = self.transport.direction_to(survivor);
+        let is_open = std::mem::replace(&mut to_survivor.flow, Flow::Ended) != Flow::Ended;
         // A receiver that is gone too gets no FIN, because some of its bytes may have been dropped.
-        if is_finished
-            && to_survivor.flow != Flow::Ended
-            && let Some(receiver) = receiver.filter(|it| !it.is_reset)
+        if is_open
+            && self.has_fin_from(gone)
+            && let Some(receiver) = self.stream_mut(survivor).filter(|it| !it.is_reset)
         {
             receiver.end_stream();
-            relay.first_finished.get_or_insert(survivor.other());
+            relay.first_finished.get_or_insert(gone);
         }
-        to_survivor.flow = Flow::Ended;
-        back.discard(&mut cx.buffers.pipes, &cx.shared.buffered);
+        let to_gone = self.transport.direction_to(gone);
+        to_gone.discard(&mut cx.buffers.pipes, &cx.shared.buffered);
         let flush = Flush {
             survivor,
             unsent: u32::MAX,
@@ -85,19 +103,21 @@ impl Session<Tcp> {
             flush.unsent = unsent;
             flush.progress = cx.now;
         }
-        let (deadline, end) = self.survivor_deadline(cx, flush.survivor, flush.progress);
-        if deadline <= cx.now {
-            return Err(end);
+        self.wait_for(cx, flush.survivor);
+        if let Some((deadline, end)) = self.survivor_deadline(cx, flush.survivor, flush.progress) {
+            if deadline <= cx.now {
+                return Err(end);
+            }
+            cx.reactor.arm_by(self.id, deadline);
         }
-        self.release_gone_server(cx);
-        let longest_ms = if cx.now.since(flush.progress) < RESET_PATIENCE {
+        let longest_ms = if cx.now.since(flush.progress) < SHORT_PATIENCE {
             FLUSH_PAUSE_MS.1
         } else {
             STALLED_PAUSE_MS
         };
         let pause_ms = flush.pause_ms.min(longest_ms);
         let next = cx.now + Duration::from_millis(pause_ms.into());
-        cx.reactor.arm_by(self.id, next.min(deadline));
+        cx.reactor.arm_by(self.id, next);
         flush.pause_ms = pause_ms * 2;
         if let State::Own(Stage::Flushing(_, stored)) = &mut self.state {
             **stored = flush;
@@ -121,42 +141,55 @@ impl Session<Tcp> {
         cx: &Context,
         survivor: Side,
         since: Millis,
-    ) -> (Millis, End) {
-        let mut earliest = since + RESET_PATIENCE;
-        let waiting = self.stream(survivor).filter(|it| !it.is_reset);
-        if let Some(stream) = waiting.filter(|_| self.has_fin_from(survivor.other()))
-            && let Some((deadline, end)) = self.idle_deadline(cx, since, true)
-        {
-            if !stream.may_be_blocked() {
-                return (deadline.max(earliest), end);
-            }
-            // A survivor is not blocked while its bytes still arrive, and may read after its write.
-            if let Some(pause) = stream.time_since_arrival() {
-                earliest = earliest.max(deadline.min(cx.now - pause + RESET_PATIENCE));
-            }
-        }
-        (earliest, self.reset_end(survivor))
+    ) -> Option<(Millis, End)> {
+        let State::Own(Stage::Relaying(relay) | Stage::Flushing(relay, _)) = &self.state else {
+            return None;
+        };
+        let waits_since = relay.wait.map_or(since, |wait| wait.since.max(since));
+        let has_written_too_much = relay.wait.is_some_and(|wait| wait.allowance.is_none());
+        let short =
+            has_written_too_much.then(|| (waits_since + SHORT_PATIENCE, self.reset_end(survivor)));
+        earlier(short, self.idle_deadline(cx, since, Some(waits_since)))
     }
 
-    /// Gives up the session's place within its group's `max_connections`, if the server has
-    /// finished its stream and is gone. The client may pause for long, and uses the server no more.
-    pub(super) fn release_gone_server(&mut self, cx: &mut Context) {
-        if Tcp::has_server_left(self) {
-            self.release_slot(cx);
+    /// Lets the session wait long for `survivor`: releases what the gone side no longer needs, and
+    /// drops what `survivor` has written. Call this whenever the session runs.
+    pub(super) fn wait_for(&mut self, cx: &mut Context, survivor: Side) {
+        let gone = survivor.other();
+        self.release_gone_side(cx, gone);
+        let first = Wait {
+            since: cx.now,
+            allowance: Some(if self.has_fin_from(gone) {
+                ALLOWANCE
+            } else {
+                0
+            }),
+        };
+        let budget = cx.buffers.turn_bytes;
+        let dropped = self
+            .stream_mut(survivor)
+            .map_or(0, |it| it.drop_input(&mut cx.buffers.bytes, budget));
+        if dropped >= budget {
+            self.give_turn(cx);
+        }
+        if let State::Own(Stage::Relaying(relay) | Stage::Flushing(relay, _)) = &mut self.state {
+            relay
+                .wait
+                .get_or_insert(first)
+                .note_dropped(dropped, cx.now);
         }
     }
 
-    /// Drops the small answers of a server on a Unix socket, if the client has finished its stream
-    /// and is gone. A few hundred writes of one byte fill such a socket, so the server would block
-    /// long before [`Stream::may_be_blocked`] notices.
-    pub(super) fn drop_unix_answers(&self, cx: &mut Context) {
-        if let Some(server) = self.target.as_ref().filter(|it| it.is_unix)
-            && self.has_fin_from(Side::Client)
-            && self.transport.to_client.flow == Flow::Ended
-            && !server.may_be_blocked()
-        {
-            // Ignore the result: if the server has closed, the next write to it fails too.
-            let _ = recv(&server.socket, &mut *cx.buffers.bytes, RecvFlags::empty());
+    /// Releases the slot of a server that is gone, or the stick of a client that is gone.
+    pub(super) fn release_gone_side(&mut self, cx: &mut Context, gone: Side) {
+        match gone {
+            Side::Target => self.release_slot(cx),
+            // Keep the stick, because the client's bytes must never flow to two groups at once.
+            Side::Client if self.needs_permit() => {}
+            Side::Client => {
+                self.claim = None;
+                self.release_stick(cx);
+            }
         }
     }
 
@@ -182,18 +215,6 @@ impl Session<Tcp> {
             self.reset_end(survivor.other())
         } else {
             self.normal_end()
-        }
-    }
-
-    /// Returns whether the FIN of `sender` has arrived before any reset.
-    pub(super) fn has_fin_from(&self, sender: Side) -> bool {
-        self.stream(sender).is_some_and(|it| it.has_ended)
-    }
-
-    pub(super) fn stream(&self, side: Side) -> Option<&Stream> {
-        match side {
-            Side::Client => Some(&self.transport.client),
-            Side::Target => self.target.as_ref(),
         }
     }
 }

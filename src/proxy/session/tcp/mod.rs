@@ -4,7 +4,7 @@ mod first_bytes; // handles PROXY protocol headers and reads the first message
 mod flush; // delivers the remaining bytes after one side has reset the connection
 mod handover; // copies the TCP state to the new process of an upgrade
 mod hang_up; // detects a server that closes at once, without a byte
-mod linger; // keeps an ended connection open for evacuation until its bytes are acknowledged
+mod linger; // keeps a connection open after both FINs until its bytes are acknowledged
 mod relay;
 
 use std::io;
@@ -40,11 +40,18 @@ use crate::stick_table::EntryRef;
 use crate::stick_table::route::StickTable;
 use crate::util::clock::Millis;
 
+use flush::Wait;
 use hang_up::Reception;
 
 /// The largest number of unanswered keep-alive probes that Linux allows before it drops a
 /// connection (TCP_KEEPCNT).
 const MAX_PROBES: u64 = 127;
+
+/// Returns how long a server that fails its health checks may be silent, if `tcp_keepalive` is
+/// `keepalive`.
+fn probing_time(keepalive: Duration) -> Duration {
+    Duration::from_secs((keepalive.as_secs() * 2).max(KEEPALIVE_PROBES.into()))
+}
 
 #[derive(Debug)]
 pub struct Tcp {
@@ -71,8 +78,9 @@ pub struct Relay {
     connected: Millis,
     /// The time at which a byte was last relayed in either direction.
     last_activity: Millis,
-    /// The time at which a reset from either side was first seen.
-    reset_since: Option<Millis>,
+    /// The wait for the remaining side, once the other side is gone.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    wait: Option<Wait>,
     /// The side that first ended its stream normally, without a reset.
     first_finished: Option<Side>,
     /// Whether the direction to the client is served first next time. The two directions alternate,
@@ -210,6 +218,52 @@ impl Session<Tcp> {
     }
 }
 
+/// Accessors for the two sides of a connection.
+impl Session<Tcp> {
+    /// Returns the client's socket, followed by the target's socket if there is one.
+    pub(super) fn streams(&self) -> impl Iterator<Item = &Stream> {
+        std::iter::once(&self.transport.client).chain(&self.target)
+    }
+
+    fn stream(&self, side: Side) -> Option<&Stream> {
+        match side {
+            Side::Client => Some(&self.transport.client),
+            Side::Target => self.target.as_ref(),
+        }
+    }
+
+    fn stream_mut(&mut self, side: Side) -> Option<&mut Stream> {
+        match side {
+            Side::Client => Some(&mut self.transport.client),
+            Side::Target => self.target.as_mut(),
+        }
+    }
+
+    /// Returns whether the FIN of `sender` has arrived before any reset.
+    fn has_fin_from(&self, sender: Side) -> bool {
+        self.stream(sender).is_some_and(|it| it.has_fin)
+    }
+}
+
+impl Tcp {
+    fn direction_to(&mut self, receiver: Side) -> &mut Direction {
+        match receiver {
+            Side::Client => &mut self.to_client,
+            Side::Target => &mut self.to_target,
+        }
+    }
+
+    /// Returns the flow towards the client, and the flow towards the target.
+    fn flows(&self) -> [Flow; 2] {
+        [self.to_client.flow, self.to_target.flow]
+    }
+
+    /// Returns whether neither direction will relay any more bytes.
+    fn is_closed_both_ways(&self) -> bool {
+        self.flows() == [Flow::Ended; 2]
+    }
+}
+
 impl Transport for Tcp {
     type Stage = Stage;
     const IS_UDP: bool = false;
@@ -218,19 +272,16 @@ impl Transport for Tcp {
         !self.to_target.buffered().is_empty()
     }
 
-    /// Returns whether the client has cut its stream with a reset, or has closed the connection
-    /// without sending anything.
     fn has_left(&self) -> bool {
         let flags = RecvFlags::PEEK | RecvFlags::DONTWAIT;
-        self.client.is_cut()
-            || (!self.has_data()
-                && match recv(&self.client.socket, &mut [0; 1][..], flags) {
-                    Ok((length, _)) => length == 0,
-                    Err(error) => !matches!(error, Errno::AGAIN | Errno::INTR),
-                })
+        !self.has_data()
+            && match recv(&self.client.socket, &mut [0; 1][..], flags) {
+                Ok((length, _)) => length == 0,
+                Err(error) => !matches!(error, Errno::AGAIN | Errno::INTR),
+            }
     }
 
-    fn has_finished(&self) -> bool {
+    fn is_half_closed_by_client(&self) -> bool {
         self.to_target.flow == Flow::Ended && self.to_client.flow == Flow::Open
     }
 
@@ -238,12 +289,17 @@ impl Transport for Tcp {
         self.client.is_reset
     }
 
-    fn reset_deadline(
+    fn halted_deadline(
         session: &Session<Tcp>,
         cx: &Context,
         since: Millis,
     ) -> Option<(Millis, End)> {
-        Some(session.survivor_deadline(cx, session.survivor()?, since))
+        let survivor = session.survivor()?;
+        // A halted session must not hide from the survivor that its stream is cut.
+        if session.streams().any(Stream::is_cut) {
+            return Some((since + flush::SHORT_PATIENCE, session.reset_end(survivor)));
+        }
+        session.survivor_deadline(cx, survivor, since)
     }
 
     fn bytes(&self) -> (u64, u64) {
@@ -313,7 +369,7 @@ impl Transport for Tcp {
         session.state = State::Own(Stage::Relaying(Relay {
             connected: cx.now,
             last_activity: cx.now,
-            reset_since: None,
+            wait: None,
             first_finished: None,
             to_client_first: false,
             reception: Reception::Unknown,
@@ -376,8 +432,7 @@ impl Transport for Tcp {
     }
 
     /// Switches frequent TCP keep-alive probes to the server on or off. The server's application
-    /// does not see these probes. They go on for twice `tcp_keepalive`, which is about as long as
-    /// the normal probes do.
+    /// does not see these probes. They go on for [`probing_time`].
     fn set_probing(session: &mut Session<Tcp>, is_on: bool) {
         let Some(Stream {
             socket,
@@ -389,7 +444,7 @@ impl Transport for Tcp {
         };
         let keepalive = session.config().tcp_keepalive;
         let probe_often = || {
-            let patience_s = (keepalive.as_secs() * 2).max(KEEPALIVE_PROBES.into());
+            let patience_s = probing_time(keepalive).as_secs();
             let interval_s = patience_s.div_ceil(MAX_PROBES);
             sockopt::set_socket_keepalive(socket, true)?;
             sockopt::set_tcp_keepcnt(socket, patience_s.div_ceil(interval_s) as u32)?;
@@ -417,18 +472,22 @@ impl Transport for Tcp {
     }
 
     fn has_server_left(session: &Session<Tcp>) -> bool {
-        let target = session.target.as_ref();
-        target.is_some_and(|it| it.has_ended && it.is_reset)
+        session.target.as_ref().is_some_and(|it| {
+            it.is_reset
+                || (session.transport.is_closed_both_ways() && it.unacknowledged_bytes() == 0)
+        })
     }
 
     fn server_state(session: &Session<Tcp>, _: Millis) -> PeerState {
         let target = session.target.as_ref().filter(|target| !target.is_unix);
-        let state = target.and_then(|target| sys::peer_state(&target.socket).ok());
-        state.unwrap_or_default()
+        let info = target.and_then(|target| sys::tcp_info(&target.socket).ok());
+        info.as_ref().map(PeerState::from).unwrap_or_default()
     }
 
     fn release(session: &mut Session<Tcp>, cx: &mut Context, end: End) {
-        let is_normal = matches!(end, End::ClientFinished | End::TargetFinished);
+        // The kernel can still deliver the last bytes of a lingering connection after a stop.
+        let is_normal = matches!(end, End::ClientFinished | End::TargetFinished)
+            || (end == End::Shutdown && session.is_lingering());
         // A lost peer may still be alive. It must get no FIN, because bytes for it were dropped.
         for stream in session.streams().filter(|it| !is_normal || it.is_lost) {
             reset_at_close(&stream.socket);

@@ -15,7 +15,7 @@ use crate::proxy::worker::Context;
 use crate::proxy::worker::arena::Subject;
 use crate::util::clock::Millis;
 
-use super::{Relay, Stage, Tcp};
+use super::{Relay, Stage, Tcp, probing_time};
 
 /// The age of a connection at which keep-alive is enabled on the target's socket. Most connections
 /// end earlier, which saves five system calls. The delay does no harm, because the kernel sends the
@@ -44,7 +44,7 @@ impl Session<Tcp> {
     /// Relays bytes in both directions, up to the session's byte budget for this turn of the event
     /// loop.
     pub(super) fn relay(&mut self, cx: &mut Context) -> Step {
-        if self.transport.has_ended() {
+        if self.is_lingering() {
             return self.linger(cx);
         }
         if !self.may_relay(cx)? {
@@ -58,23 +58,18 @@ impl Session<Tcp> {
             now: cx.now,
         };
         let bytes_before = self.transport.bytes();
-        let flows_before = (self.transport.to_target.flow, self.transport.to_client.flow);
+        let flows_before = self.transport.flows();
         let outcome = self.relay_turn(&mut io, cx.buffers.turn_bytes);
         if io.hit_limit {
             cx.counters().buffer_pressure.add(1);
         }
         let has_moved = self.count_bytes(bytes_before);
-        let is_reset = self.survivor().is_some();
         let State::Own(Stage::Relaying(relay)) = &mut self.state else {
             return Ok(());
         };
         let is_newly_active =
             has_moved && std::mem::replace(&mut relay.last_activity, cx.now) != cx.now;
-        if is_reset {
-            relay.reset_since.get_or_insert(cx.now);
-        }
-        let has_ended =
-            flows_before != (self.transport.to_target.flow, self.transport.to_client.flow);
+        let has_flow_changed = flows_before != self.transport.flows();
         if is_newly_active {
             self.share_activity(cx, cx.now);
         }
@@ -89,20 +84,21 @@ impl Session<Tcp> {
                 self.transport.client.end_stream();
                 self.give_turn(cx);
             }
-            Outcome::Finished => return self.finish(cx),
+            Outcome::Finished => return self.finish(cx, flows_before),
             Outcome::OneSideReset { survivor } => return self.start_flush(cx, survivor),
             Outcome::IsReady => self.give_turn(cx),
             Outcome::Waits => {}
         }
         self.watch_writable(cx)?;
-        if is_reset {
-            self.release_gone_server(cx);
-            self.drop_unix_answers(cx);
+        let survivor = self.survivor();
+        if let Some(survivor) = survivor {
+            self.wait_for(cx, survivor);
         }
-        if has_ended || is_reset {
+        let is_reset = survivor.is_some();
+        if has_flow_changed || is_reset {
             self.arm_relay_timer(cx);
         }
-        if has_moved || has_ended || is_reset {
+        if has_moved || has_flow_changed || is_reset {
             self.arm_peer_check(cx);
         }
         Ok(())
@@ -130,11 +126,11 @@ impl Session<Tcp> {
     /// Handles the timer of a relaying connection: enables keep-alive when due, applies the
     /// timeouts, and checks for peers that no longer respond.
     pub(super) fn relay_timer(&mut self, cx: &mut Context) -> Step {
-        if self.transport.has_ended() {
+        if self.is_lingering() {
             return self.linger(cx);
         }
         let now = cx.now;
-        if self.timeout(cx).is_some_and(|(at, _)| at <= now) {
+        if self.is_timeout_due(cx) {
             // Try to relay once more before timing out, because bytes may have arrived without an
             // event yet.
             self.transport.client.expect_more();
@@ -186,35 +182,41 @@ impl Session<Tcp> {
             return None;
         };
         let since = relay.last_activity;
-        let reset = (self.survivor().zip(relay.reset_since))
-            .map(|(survivor, reset)| self.survivor_deadline(cx, survivor, since.max(reset)));
-        let is_half_closed = self.transport.to_target.flow == Flow::Ended
-            || self.transport.to_client.flow == Flow::Ended;
-        earlier(reset, self.idle_deadline(cx, since, is_half_closed))
+        if let Some(survivor) = self.survivor() {
+            return self.survivor_deadline(cx, survivor, since);
+        }
+        let is_half_closed = self.transport.flows().contains(&Flow::Ended);
+        self.idle_deadline(cx, since, is_half_closed.then_some(since))
+    }
+
+    pub(super) fn is_timeout_due(&self, cx: &Context) -> bool {
+        self.timeout(cx).is_some_and(|(at, _)| at <= cx.now)
     }
 
     /// Returns when and why `idle_timeout` or `half_closed_timeout` ends this connection, if no
-    /// byte moves from the time `since` on.
+    /// byte moves from the time `since` on. `half_closed_since` is the time from which
+    /// `half_closed_timeout` runs, if it applies.
     pub(super) fn idle_deadline(
         &self,
         cx: &Context,
         since: Millis,
-        is_half_closed: bool,
+        half_closed_since: Option<Millis>,
     ) -> Option<(Millis, End)> {
         let config = self.config();
         let half_closed =
-            is_half_closed.then(|| (since + config.half_closed_timeout, End::HalfClosedTimeout));
+            half_closed_since.map(|at| (at + config.half_closed_timeout, End::HalfClosedTimeout));
         let idle = config
             .idle_timeout
             .map(|idle| (self.share_activity(cx, since) + idle, End::IdleTimeout));
         earlier(half_closed, idle)
     }
 
-    /// Counts it as activity if the kernel has sent more of a finished stream. A slow receiver can
-    /// need longer than a timeout for the bytes that the relay has already written.
-    fn note_slow_delivery(&mut self, now: Millis) {
+    /// Counts it as activity if the kernel has sent more of a finished or cut stream. A slow receiver
+    /// can need longer than a timeout for the bytes that the relay has already written.
+    pub(super) fn note_slow_delivery(&mut self, now: Millis) {
         let sides = [Side::Client, Side::Target].into_iter();
-        let receivers = sides.filter(|it| self.has_fin_from(it.other()));
+        let receivers =
+            sides.filter(|&it| self.has_fin_from(it.other()) || self.survivor() == Some(it));
         let pauses = receivers.filter_map(|it| self.stream(it)?.time_since_delivery());
         if let (Some(pause), State::Own(Stage::Relaying(relay))) = (pauses.min(), &mut self.state) {
             relay.last_activity = relay.last_activity.max(now - pause);
@@ -283,7 +285,7 @@ impl Session<Tcp> {
             relay.first_finished.get_or_insert(Side::Target);
         }
         if to_target.flow == Flow::Ended && to_client.flow == Flow::Ended {
-            return Outcome::Finished; // closing the sockets will send the remaining FINs
+            return Outcome::Finished; // `finish` sends the remaining FINs
         }
         if received == Pumped::Finished && to_client.bytes == 0 {
             return Outcome::EndedEmpty;
@@ -305,12 +307,20 @@ impl Session<Tcp> {
     /// Marks each peer as lost that has not responded for too long. Returns the worse of the two
     /// peers' statuses.
     pub(super) fn judge_peers(&mut self, cx: &Context) -> PeerStatus {
-        let silence = listener::longest_silence(self.config().tcp_keepalive);
+        let keepalive = self.config().tcp_keepalive;
+        let silence = listener::longest_silence(keepalive);
         // Allow more silence if this machine was recently frozen, because the kernel counts the
         // freeze as silence of the peers.
         let pause = cx.shared.clock.recent_pause(silence);
-        let patience = silence + pause.map_or(Duration::ZERO, |pause| pause.length);
+        let frozen = pause.map_or(Duration::ZERO, |pause| pause.length);
+        let mut patience = silence + frozen;
         let client = self.transport.client.judge_peer(patience);
+        // The kernel sends no keep-alive probes while data is unacknowledged. So apply their limit
+        // here too, if the server fails its health checks.
+        let while_failing = probing_time(keepalive) + frozen;
+        if self.has_probed_for(cx, while_failing) {
+            patience = patience.min(while_failing);
+        }
         let target = self.target.as_mut();
         let target = target.map_or(PeerStatus::Settled, |target| target.judge_peer(patience));
         client.max(target)
@@ -318,6 +328,9 @@ impl Session<Tcp> {
 }
 
 /// Returns the earlier of two deadlines, with its end reason.
-fn earlier(one: Option<(Millis, End)>, other: Option<(Millis, End)>) -> Option<(Millis, End)> {
+pub(super) fn earlier(
+    one: Option<(Millis, End)>,
+    other: Option<(Millis, End)>,
+) -> Option<(Millis, End)> {
     one.into_iter().chain(other).min_by_key(|(at, _)| *at)
 }
