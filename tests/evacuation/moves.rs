@@ -71,25 +71,39 @@ fn a_lost_end_of_a_handshake_or_of_a_stream_is_repeated() {
 
 #[test]
 #[ignore = "takes long, needs root"]
-fn a_finished_stream_moves_before_and_after_its_sender_is_gone() {
+fn a_waiting_stream_moves_before_and_after_its_sender_is_gone() {
     let mut scene = Scene::new(2, "");
     scene.change(|it| it.set("tcp_keepalive", 600));
     let hosts = &scene.cluster.network;
     for host in [&hosts.clients, &hosts.servers, scene.host(1), scene.host(2)] {
         host.run(shorten_timers);
     }
+    // The receivers' buffers are small, so the transfers wait in the proxy.
+    for host in [&hosts.clients, &hosts.servers] {
+        host.run(|| netns::sysctl("net.ipv4.tcp_rmem", "4096 32768 32768"));
+    }
     let scene = scene.start().with_keepalived(false);
     let hosts = &scene.cluster.network;
-    // The clients' buffers are small, so the downloads wait in the proxy.
-    let small_buffers = || netns::sysctl("net.ipv4.tcp_rmem", "4096 32768 32768");
-    hosts.clients.run(small_buffers);
     let download = |size, leaving| {
         let Ends { client, server } = scene.open_from(scene.near(), BOTH_ENDS);
         let start = move || Transfer::start([server.into(), client.into()], size, leaving);
         hosts.servers.run(start)
     };
-    let waiting = [Leaving::Closes, Leaving::ResetsAfterFin]
-        .map(|leaving| [SMALL, LARGE].map(|size| download(size, leaving)));
+    let waiting = [
+        Leaving::Closes,
+        Leaving::ResetsAfterFin,
+        Leaving::ClosesWithUnreadInput,
+    ]
+    .map(|leaving| [SMALL, LARGE].map(|size| download(size, leaving)));
+    let Ends { client, server } = scene.open_from(scene.near(), BOTH_ENDS);
+    let start = move || Transfer::after_receivers_fin([server.into(), client.into()], SMALL);
+    let after_both_fins = hosts.servers.run(start);
+    let uploads = [SMALL, LARGE].map(|size| {
+        let Ends { client, server } = scene.open_from(scene.near(), BOTH_ENDS);
+        let ends = [client.into(), server.into()];
+        let start = move || Transfer::start(ends, size, Leaving::ResetsWithoutFin);
+        hosts.clients.run(start)
+    });
     let delivered = download(1_000, Leaving::Closes);
     // The first move's probes find that the servers have forgotten the closed connections.
     for (from, to) in [(1, 2), (2, 1)] {
@@ -99,6 +113,8 @@ fn a_finished_stream_moves_before_and_after_its_sender_is_gone() {
     scene.cluster.sleep(PAUSE);
     assert!(!delivered.is_reset());
     waiting.iter().flatten().for_each(Transfer::expect_whole);
+    uploads.iter().for_each(Transfer::expect_whole);
+    after_both_fins.expect_whole();
     delivered.expect_whole();
 }
 

@@ -212,20 +212,26 @@ fn a_reader_that_starts_after_the_reset_still_gets_every_byte() {
 }
 
 #[test]
-#[ignore = "takes long"]
-fn a_reader_that_never_reads_is_given_up_after_a_reset() {
-    let (block, _backend, proxy) = scene(|conn| answer_and_reset(&conn, 60 * 1024));
+fn a_reader_that_never_reads_is_given_up_at_half_closed_timeout_after_a_reset() {
+    let block = AddressBlock::claim();
+    let answer = |conn: Conn| answer_and_reset(&conn, 60 * 1024);
+    let _backend = Backend::start("g0", block.backend(0), &[PORT], answer);
+    let settings = Settings::new(&block)
+        .ports(&[PORT])
+        .group(0, block.backend(0));
+    let proxy = Proxy::start(&settings.set("half_closed_timeout", 1));
     let before = proxy.settled_descriptors();
     let stream = client::connect_with(block.client(0), block.listener(PORT), |socket| {
         socket.set_recv_buffer_size(8 * 1024)
     })
     .unwrap();
     (&stream).write_all(b"a request that nobody reads").unwrap();
-    proxy.log.wait_session("the session", |_| true);
+    let session = proxy.log.wait_session("the session", |_| true);
+    assert_eq!(session.end, "half_closed_timeout");
     eventually("its descriptors are closed", || {
         proxy.descriptors() <= before + 8
     });
-    drop(stream);
+    assert_eq!(bulk::receive_to_end(&stream, 9).1, StreamEnd::Reset);
 }
 
 #[test]

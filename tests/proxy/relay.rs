@@ -282,11 +282,10 @@ fn sessions_aborted_in_a_heavy_flow_leave_no_bytes_for_later_ones() {
 }
 
 #[test]
-#[ignore = "takes long"]
-fn a_client_that_resets_under_back_pressure_frees_its_session() {
+fn a_client_that_resets_under_back_pressure_frees_its_session_at_half_closed_timeout() {
     let block = AddressBlock::claim();
     let backend = Backend::never_reading("g0", block.backend(0), &[PORT]);
-    let proxy = Proxy::start(&settings(&block));
+    let proxy = Proxy::start(&settings(&block).set("half_closed_timeout", 1));
     let stream = connect(&block);
     stream
         .set_write_timeout(Some(Duration::from_millis(500)))
@@ -298,7 +297,7 @@ fn a_client_that_resets_under_back_pressure_frees_its_session() {
     ));
     client::reset(stream);
     let session = proxy.log.wait_session("the aborted one", |_| true);
-    assert_eq!(session.end, "client_reset");
+    assert_eq!(session.end, "half_closed_timeout");
     assert_eq!(backend.accepted(), 1);
 }
 

@@ -1,13 +1,14 @@
-//! What a finished stream means for its group while it waits for its receiver.
+//! What a finished or cut stream means for its group while it waits for its receiver.
 
 use std::io::Read;
 use std::net::{SocketAddr, TcpListener};
-use std::thread::sleep;
+use std::thread::{scope, sleep};
+use std::time::{Duration, Instant};
 
 use socket2::Socket;
 
-use super::{LARGE, Leaving, PAUSE, Rig, SEED, SMALL, TCP_PORT, Transfer, Way};
-use super::{accept, shorten_timers, wait_acknowledged};
+use super::{LARGE, Leaving, PAUSE, RECEIVE_BUFFER, Rig, SEED, SMALL, TCP_PORT, Transfer, Way};
+use super::{accept, greet, shorten_timers, vanish};
 use crate::layouts::{PORT, Site};
 use crate::operators::expect;
 use crate::support::client::{self, StreamEnd};
@@ -20,26 +21,51 @@ const CHECKED_PORT: u16 = 5282;
 
 #[test]
 #[ignore = "takes long, needs root"]
-fn a_finished_upload_stays_in_the_queue_but_a_cut_one_leaves() {
+fn a_gone_client_releases_its_stick_and_a_gone_server_its_slot() {
     in_new_namespace(|| {
-        let rig = Rig::start(|it, _| {
-            it.set("queue_timeout", 60)
-                .group_set(0, "max_connections", 1)
+        let mut rig = Rig::start(|it, _| {
+            it.set("expiration", 1)
+                .set("max_connections_per_client", 10)
+                .group_set(0, "max_connections", 10)
         });
-        let first = rig.connect(Way::Upload);
-        let [closing, resetting] = [(); 2].map(|()| {
-            let queued = rig.connect_to(rig.block.listener(TCP_PORT));
-            bulk::send(&queued, SEED, SMALL).unwrap();
-            wait_acknowledged(&queued);
-            queued
-        });
-        drop(closing);
-        client::reset(resetting.into());
-        sleep(PAUSE / 2);
-        assert_eq!(rig.ends(1), ["client_left"]);
-        drop(first);
-        let received = bulk::receive_to_end(&accept(&rig.tcp_server), SEED);
-        assert_eq!(received, (SMALL, StreamEnd::Finished));
+        let start = |client, way, size, leaving| {
+            Transfer::start(rig.connect_as(client, way), size, leaving)
+        };
+        let uploads = [
+            start(1, Way::Upload, SMALL, Leaving::Closes),
+            start(2, Way::Upload, LARGE, Leaving::ResetsWithoutFin),
+            start(3, Way::UnixUpload, LARGE, Leaving::ResetsWithoutFin),
+            Transfer::after_receivers_fin(rig.connect_as(4, Way::Upload), SMALL),
+        ];
+        let downloads = [
+            start(5, Way::Download, LARGE, Leaving::ResetsWithoutFin),
+            Transfer::after_receivers_fin(rig.connect_as(6, Way::Download), SMALL),
+        ];
+        let [living, _stalled] = rig.connect_as(7, Way::Upload);
+        bulk::send(&living, SEED, LARGE).unwrap();
+        // The clients 5 to 7 are still there, and so are the servers of all uploads.
+        let expect_counts = |rig: &Rig| {
+            eventually("only the remaining sides are counted", || {
+                let listed = rig.proxy.subcommand(&["sticks"]).text;
+                let has_stick = |&client: &u32| {
+                    let address = rig.block.client(client).to_string();
+                    listed.split_whitespace().any(|it| it == address)
+                };
+                (1..=7).filter(has_stick).eq(5..=7)
+                    && rig.metric("group_places_taken") == 5
+                    && rig.metric("clients_tracked") == 7
+            });
+        };
+        expect_counts(&rig);
+        rig.proxy
+            .reload_ok(&rig.settings.clone().set("queue_timeout", 50));
+        rig.proxy.upgrade();
+        sleep(PAUSE / 4);
+        expect_counts(&rig);
+        uploads
+            .iter()
+            .chain(&downloads)
+            .for_each(Transfer::expect_whole);
     });
 }
 
@@ -52,7 +78,8 @@ fn a_waiting_download_frees_its_slot_but_a_drain_waits_for_it() {
                 .set("queue_timeout", 60)
                 .group_set(0, "max_connections", 1)
         });
-        let waiting = [SMALL, LARGE].map(|size| rig.transfer(Way::Download, size, Leaving::Closes));
+        let waiting = [Leaving::Closes, Leaving::ResetsWithoutFin]
+            .map(|leaving| [SMALL, LARGE].map(|size| rig.transfer(Way::Download, size, leaving)));
         drop(rig.connect(Way::Download));
         rig.proxy
             .reload_ok(&rig.settings.clone().set("queue_timeout", 50));
@@ -61,8 +88,8 @@ fn a_waiting_download_frees_its_slot_but_a_drain_waits_for_it() {
             rig.proxy
                 .subcommand(&["drain", "0", "--wait", "--timeout", timeout])
         };
-        expect(&drain("10"), 1, &["not empty", "2 connections"]);
-        waiting.iter().for_each(Transfer::expect_whole);
+        expect(&drain("10"), 1, &["not empty", "4 connections"]);
+        waiting.iter().flatten().for_each(Transfer::expect_whole);
         expect(&drain("60"), 0, &["is empty"]);
     });
 }
@@ -98,6 +125,111 @@ fn a_client_leaves_a_dead_server_and_still_gets_its_waiting_downloads() {
     });
 }
 
+/// What the health check of a server does while a client sends to that server.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Check {
+    Passes,
+    Fails,
+    Recovers,
+}
+
+/// Starts a proxy that gives up on a silent server after 17.3 s if data is waiting, or after 12 s if
+/// the server fails its check. The check passes while the returned listener exists.
+fn checked_rig() -> (Rig, TcpListener) {
+    let checked = TcpListener::bind(("0.0.0.0", CHECKED_PORT)).unwrap();
+    let rig = Rig::start(|it, block| {
+        it.set("tcp_keepalive", 4)
+            .ports(&[TCP_PORT])
+            .group(0, block.backend(0))
+            .check(0, &format!("port = {CHECKED_PORT}\ninterval = 0.2"))
+    });
+    (rig, checked)
+}
+
+/// Returns how long a client that has sent a byte to a dead server waits for its reset.
+fn wait_for_dead_server(check: Check) -> Duration {
+    let (rig, checked) = checked_rig();
+    let [client, server] = rig.connect(Way::Upload);
+    let last_answer = Instant::now();
+    greet(&server, &client);
+    vanish(&server);
+    client.send(b"?").unwrap();
+    let mut checked = Some(checked).filter(|_| check == Check::Passes);
+    if check == Check::Recovers {
+        health::wait_change(&rig.proxy, 0, 0, "Up -> Draining");
+        sleep(PAUSE / 4);
+        checked = TcpListener::bind(("0.0.0.0", CHECKED_PORT)).ok();
+    }
+    assert_eq!(client::drain(&client.into()), (0, StreamEnd::Reset));
+    let waited = last_answer.elapsed();
+    assert_eq!(rig.ends(1), ["target_lost"]);
+    drop(checked);
+    waited
+}
+
+#[test]
+#[ignore = "takes long, needs root"]
+fn a_client_that_sends_to_a_dead_server_is_reset_sooner_only_while_the_check_fails() {
+    let (shorter, usual) = (Duration::from_secs(11), Duration::from_secs(17));
+    scope(|scope| {
+        for (check, expected) in [
+            (Check::Fails, shorter..usual),
+            (Check::Passes, usual..Duration::MAX),
+            (Check::Recovers, usual..Duration::MAX),
+        ] {
+            scope.spawn(move || {
+                in_new_namespace(|| {
+                    let waited = wait_for_dead_server(check);
+                    assert!(expected.contains(&waited), "{waited:?}, not {expected:?}");
+                });
+            });
+        }
+        // This server fails its check and takes no byte, but its kernel answers.
+        in_new_namespace(|| {
+            let (rig, checked) = checked_rig();
+            let [client, server] = rig.connect(Way::Upload);
+            bulk::send(&client, SEED, LARGE).unwrap();
+            drop(checked);
+            sleep(usual);
+            bulk::receive(&server, SEED, LARGE).unwrap();
+            greet(&server, &client);
+        });
+    });
+}
+
+#[test]
+#[ignore = "takes long, needs root"]
+fn a_gone_client_keeps_its_stick_if_its_bytes_must_never_flow_to_two_groups() {
+    let mut site = Site::new(&[1, 2, 3]);
+    let listen = |server| {
+        let address = SocketAddr::from((network::server(server), PORT));
+        let listener = Socket::from(TcpListener::bind(address).unwrap());
+        listener.set_recv_buffer_size(RECEIVE_BUFFER).unwrap();
+        listener
+    };
+    let listeners = site.cluster.network.servers.run(move || [0, 1].map(listen));
+    site.start(
+        "[services.strict]\nports = 5290\nexpiration = 3\nservers = ['$0']\non_disabled = 'reset'\n\
+         [services.plain]\nports = 5291\nexpiration = 3\nservers = ['$1:5290']",
+    );
+    let uploads = [0, 1].map(|number: u16| {
+        let client = site.connect(number.into(), PORT + number).into();
+        let ends = [client, accept(&listeners[usize::from(number)])];
+        let start = move || Transfer::start(ends, SMALL, Leaving::ResetsWithoutFin);
+        site.cluster.network.clients.run(start)
+    });
+    let has_stick = |client| {
+        site.command("sticks")
+            .contains(&network::client(client).to_string())
+    };
+    eventually("only the strict service has a stick", || {
+        has_stick(0) && !has_stick(1)
+    });
+    sleep(PAUSE / 4);
+    assert!(has_stick(0));
+    uploads.iter().for_each(Transfer::expect_whole);
+}
+
 #[test]
 #[ignore = "takes long, needs root"]
 fn a_node_without_a_lease_keeps_a_finished_stream_but_not_a_cut_one() {
@@ -112,8 +244,7 @@ fn a_node_without_a_lease_keeps_a_finished_stream_but_not_a_cut_one() {
     site.start("ports = 5290\nservers = ['$0']\ntcp_keepalive = 2\non_disabled = 'reset'");
     let [finished, cut, probe] = [0, 1, 2].map(|client| {
         let ends: [Socket; 2] = [site.connect(client, PORT).into(), accept(&listener)];
-        ends[0].send(b"?").unwrap();
-        (&ends[1]).read_exact(&mut [0]).unwrap();
+        greet(&ends[0], &ends[1]);
         ends
     });
     probe[1].set_read_timeout(Some(PAUSE / 4)).unwrap();

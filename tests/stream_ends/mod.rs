@@ -1,22 +1,27 @@
-//! A stream whose FIN has arrived is delivered whole, however long its receiver pauses. A cut stream
-//! never looks complete.
+//! Every byte that the proxy has acknowledged is delivered, however long its receiver pauses. A cut
+//! stream never looks complete.
 
-mod groups; // queues, drains, dead servers and leases
+mod both_fins; // a receiver that has closed its own side, and pauses
+mod early_resets; // clients that reset before their server is connected
+mod groups; // sticks, slots, drains, dead servers and leases
+mod random; // both ends act at random
 mod real_timers; // compared with direct connections, for minutes
 mod rules;
 
+use std::io::Read;
 use std::net::{Shutdown, SocketAddr};
+use std::os::fd::AsRawFd;
 use std::os::unix::net::UnixListener;
 use std::path::Path;
 use std::time::Duration;
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use socket2::{Domain, SockAddr, SockFilter, Socket, Type};
+use socket2::{Domain, SockFilter, Socket, Type};
 use tempfile::TempDir;
 
 use crate::support::client::{self, StreamEnd};
 use crate::support::proxy::{ProxyFiles, binary};
-use crate::support::{AddressBlock, Proxy, Settings, bulk, eventually, netns, process};
+use crate::support::{AddressBlock, Proxy, Settings, bulk, eventually, http, netns};
 
 /// The proxy's ports for a server on TCP, and for one on a Unix socket.
 const TCP_PORT: u16 = 5280;
@@ -29,7 +34,7 @@ pub const SMALL: u64 = 60_000;
 /// Most of a transfer of this size waits in the proxy's receive buffer.
 pub const LARGE: u64 = 800_000;
 /// A pause that outlasts the reset of a closed sender under [`shorten_timers`], and the 5 s for
-/// which a receiver may pause in a cut stream.
+/// which a receiver may pause that has written too much to a gone sender.
 pub const PAUSE: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,6 +52,18 @@ pub enum Leaving {
     ResetsAfterFin,
     VanishesAfterFin,
     ResetsWithoutFin,
+    VanishesWithoutFin,
+    /// The sender closes while a greeting is unread, so that its kernel sends a reset and no FIN.
+    ClosesWithUnreadInput,
+}
+
+impl Leaving {
+    fn sends_fin(self) -> bool {
+        matches!(
+            self,
+            Leaving::Closes | Leaving::ResetsAfterFin | Leaving::VanishesAfterFin
+        )
+    }
 }
 
 /// A sender has sent `size` bytes and has left. The receiver has read nothing yet.
@@ -54,41 +71,68 @@ pub struct Transfer {
     name: String,
     pub receiver: Socket,
     size: u64,
+    /// The end that the receiver must see after the last byte.
+    end: StreamEnd,
     /// The socket of a vanished sender stays open, because a close would send packets.
-    _vanished: Option<Socket>,
+    vanished: Option<Socket>,
 }
 
 impl Transfer {
     pub fn start([sender, receiver]: [Socket; 2], size: u64, leaving: Leaving) -> Transfer {
         let addresses = [&sender, &receiver].map(|it| it.local_addr().unwrap().as_socket());
+        if leaving == Leaving::ClosesWithUnreadInput {
+            receiver.send(b"hi").unwrap();
+            (&sender).read_exact(&mut [0]).unwrap();
+        }
         bulk::send(&sender, SEED, size).unwrap();
-        if leaving != Leaving::ResetsWithoutFin {
+        if leaving.sends_fin() {
             sender.shutdown(Shutdown::Write).unwrap();
         }
-        wait_acknowledged(&sender);
-        match leaving {
-            Leaving::Closes => {}
-            Leaving::VanishesAfterFin => vanish(&sender),
+        eventually("the proxy has acknowledged everything", || {
+            unacknowledged(&sender) == 0
+        });
+        let vanished = match leaving {
+            Leaving::Closes | Leaving::ClosesWithUnreadInput => None,
+            Leaving::VanishesAfterFin | Leaving::VanishesWithoutFin => {
+                vanish(&sender);
+                Some(sender)
+            }
             Leaving::ResetsAfterFin | Leaving::ResetsWithoutFin => {
                 sender.set_linger(Some(Duration::ZERO)).unwrap();
+                None
             }
-        }
+        };
+        // A Unix socket cannot be reset.
+        let end = if leaving.sends_fin() || addresses[1].is_none() {
+            StreamEnd::Finished
+        } else {
+            StreamEnd::Reset
+        };
         Transfer {
             name: format!("{size} bytes, {leaving:?}, {addresses:?}"),
             receiver,
             size,
-            _vanished: (leaving == Leaving::VanishesAfterFin).then_some(sender),
+            end,
+            vanished,
         }
+    }
+
+    /// Starts a transfer whose receiver has sent its own FIN, and whose sender closes.
+    pub fn after_receivers_fin([sender, receiver]: [Socket; 2], size: u64) -> Transfer {
+        greet(&receiver, &sender);
+        receiver.shutdown(Shutdown::Write).unwrap();
+        assert_eq!((&sender).read(&mut [0]).unwrap(), 0);
+        Transfer::start([sender, receiver], size, Leaving::Closes)
     }
 
     fn receive(&self) -> (u64, StreamEnd) {
         bulk::receive_to_end(&self.receiver, SEED)
     }
 
+    /// Expects all bytes, and then the end with which the sender has left.
     #[track_caller]
     pub fn expect_whole(&self) {
-        let whole = (self.size, StreamEnd::Finished);
-        assert_eq!(self.receive(), whole, "{}", self.name);
+        assert_eq!(self.receive(), (self.size, self.end), "{}", self.name);
     }
 
     #[track_caller]
@@ -104,14 +148,23 @@ impl Transfer {
     }
 }
 
-/// Waits until the peer has acknowledged all bytes and the FIN. Returns at once for a Unix socket.
-fn wait_acknowledged(socket: &Socket) {
-    let address = |end: std::io::Result<SockAddr>| end.ok()?.as_socket();
-    if let Some((local, peer)) = address(socket.local_addr()).zip(address(socket.peer_addr())) {
-        eventually("the proxy has acknowledged everything", || {
-            process::queues(local, peer).is_none_or(|(unsent, _)| unsent == 0)
-        });
+/// Sends one byte, and reads it at the other end.
+fn greet(from: &Socket, mut to: &Socket) {
+    from.send(b"?").unwrap();
+    to.read_exact(&mut [0]).unwrap();
+}
+
+/// Returns how many of the written bytes the peer has not acknowledged; a FIN counts as one. A Unix
+/// socket has none, because it writes straight into its peer's queue.
+fn unacknowledged(socket: &Socket) -> u64 {
+    if socket.local_addr().unwrap().is_unix() {
+        return 0;
     }
+    let mut count: libc::c_int = 0;
+    // SAFETY: TIOCOUTQ writes one int to the pointer, which is valid for the call.
+    let result = unsafe { libc::ioctl(socket.as_raw_fd(), libc::TIOCOUTQ, &raw mut count) };
+    assert_eq!(result, 0, "{}", std::io::Error::last_os_error());
+    count.try_into().unwrap()
 }
 
 /// Drops every packet that arrives for this socket, as if its host had lost power.
@@ -130,12 +183,13 @@ pub fn shorten_timers() {
 
 /// A proxy in the calling thread's network namespace. The test has both ends of each connection.
 pub struct Rig {
-    block: AddressBlock,
     settings: Settings,
     pub proxy: Proxy,
     tcp_server: Socket,
     unix_server: Socket,
     _directory: TempDir,
+    /// The addresses come last, so that they are released only after the sockets have closed.
+    block: AddressBlock,
 }
 
 impl Rig {
@@ -155,6 +209,7 @@ impl Rig {
         let address = SocketAddr::from((block.backend(0), TCP_PORT));
         let tcp_server = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
         tcp_server.set_recv_buffer_size(RECEIVE_BUFFER).unwrap();
+        tcp_server.set_reuse_address(true).unwrap();
         tcp_server.bind(&address.into()).unwrap();
         tcp_server.listen(128).unwrap();
         let path = directory.path().join("server");
@@ -179,19 +234,23 @@ impl Rig {
         }
     }
 
-    fn connect_to(&self, address: SocketAddr) -> Socket {
+    fn connect_to(&self, client: u32, address: SocketAddr) -> Socket {
         let small = |socket: &Socket| socket.set_recv_buffer_size(RECEIVE_BUFFER);
-        let stream = client::connect_with(self.block.client(0), address, small);
+        let stream = client::connect_with(self.block.client(client), address, small);
         stream.unwrap().into()
     }
 
     /// Connects through the proxy. Returns the sender's end, and the receiver's end.
     pub fn connect(&self, way: Way) -> [Socket; 2] {
+        self.connect_as(0, way)
+    }
+
+    fn connect_as(&self, client: u32, way: Way) -> [Socket; 2] {
         let (port, listener) = match way {
             Way::Download | Way::Upload => (TCP_PORT, &self.tcp_server),
             Way::UnixDownload | Way::UnixUpload => (UNIX_PORT, &self.unix_server),
         };
-        let client = self.connect_to(self.block.listener(port));
+        let client = self.connect_to(client, self.block.listener(port));
         way.ends(client, accept(listener))
     }
 
@@ -204,6 +263,18 @@ impl Rig {
         let ways = [Way::Download, Way::Upload, Way::UnixUpload];
         let cases = ways.iter().flat_map(|&it| [(it, SMALL), (it, LARGE)]);
         Vec::from_iter(cases.map(|(way, size)| self.transfer(way, size, leaving)))
+    }
+
+    /// Returns the sum of all series of the metric `tcpffee_{name}`.
+    fn metric(&self, name: &str) -> u64 {
+        let page = http::get(self.proxy.statistics(), "/metrics").text();
+        let series = page
+            .lines()
+            .filter_map(|it| it.strip_prefix("tcpffee_")?.strip_prefix(name));
+        let values = series.filter(|it| it.starts_with([' ', '{']));
+        values
+            .map(|it| it.rsplit(' ').next().unwrap().parse::<u64>().unwrap())
+            .sum()
     }
 
     /// Waits until `count` sessions have ended, and returns their end reasons, sorted.

@@ -76,7 +76,7 @@ fn receive(transfer: &Transfer, reader: Reader) -> (u64, StreamEnd) {
 /// Connects past the proxy. The receiver's buffer takes a whole transfer, so that its FIN arrives.
 fn connect_directly(rig: &Rig, listener: &Socket) -> [Socket; 2] {
     let address = listener.local_addr().unwrap().as_socket().unwrap();
-    [rig.connect_to(address), accept(listener)]
+    [rig.connect_to(0, address), accept(listener)]
 }
 
 #[test]
@@ -112,5 +112,17 @@ fn streams_end_as_on_a_direct_connection_under_the_real_timers() {
             }
         });
         rig.ends(cases.len());
+    });
+}
+
+#[test]
+#[ignore = "takes very long, needs root"]
+fn a_stream_outlasts_the_kernels_patience_after_both_fins() {
+    in_new_namespace(|| {
+        let rig = Rig::of_program(binary(), |it, _| it);
+        let transfers = [Way::Download, Way::Upload]
+            .map(|way| Transfer::after_receivers_fin(rig.connect(way), 100_000));
+        sleep(Duration::from_secs(400));
+        transfers.iter().for_each(Transfer::expect_whole);
     });
 }
