@@ -88,19 +88,24 @@ fn an_incomplete_slice_is_the_key_if_the_stream_has_ended() {
 }
 
 #[test]
-fn a_client_that_resets_before_its_slice_is_complete_reaches_no_target() {
+fn a_client_that_resets_before_its_slice_is_complete_reaches_a_target_only_with_data() {
     let fleet = Fleet::new(1);
     let proxy = Proxy::builder(&fleet.settings).slice_key(0, 8).start();
-    let stream = client::connect(fleet.block.client(0), fleet.listener(PORT)).unwrap();
+    let connect = || client::connect(fleet.block.client(0), fleet.listener(PORT)).unwrap();
+    client::reset(connect());
+    let session = proxy.log.wait_session("the client that left", |_| true);
+    assert_eq!((session.end.as_str(), session.group), ("client_left", None));
+    assert_eq!(fleet.backends[0].accepted(), 0);
+    let stream = connect();
     (&stream).write_all(b"abc").unwrap();
     client::reset(stream);
-    let session = proxy.log.wait_session("the client that left", |_| true);
-    assert_eq!(session.group, None);
-    assert!(
-        ["client_left", "client_reset"].contains(&session.end.as_str()),
-        "{session:?}"
+    let session = proxy
+        .log
+        .wait_session("the client with data", |it| it.group.is_some());
+    assert_eq!(
+        (session.end.as_str(), session.bytes_in),
+        ("client_reset", 3)
     );
-    assert_eq!(fleet.backends[0].accepted(), 0);
 }
 
 #[test]

@@ -156,16 +156,19 @@ fn a_cluster_is_upgraded_node_by_node_and_cuts_nothing() {
 
 #[test]
 #[ignore = "needs the released program, and root"]
-fn a_finished_stream_that_the_release_has_begun_outlasts_a_pause() {
+fn a_stream_that_the_release_has_begun_outlasts_a_pause() {
     netns::in_new_namespace(|| {
         stream_ends::shorten_timers();
         // The release would give up 5 s after its first probe, so the upgrade comes first.
         let mut rig = Rig::of_program(&released_program(), |it, _| it.set("tcp_keepalive", 10));
         let transfers = [Way::Download, Way::Upload]
             .map(|way| [SMALL, LARGE].map(|size| rig.transfer(way, size, Leaving::Closes)));
+        let open = [Way::Download, Way::Upload].map(|way| rig.connect(way));
         rig.proxy.state().install(binary());
         rig.proxy.upgrade();
+        let cut = open.map(|ends| Transfer::start(ends, LARGE, Leaving::ClosesWithUnreadInput));
         std::thread::sleep(2 * PAUSE);
-        transfers.iter().flatten().for_each(Transfer::expect_whole);
+        let all = transfers.iter().flatten().chain(&cut);
+        all.for_each(Transfer::expect_whole);
     });
 }
