@@ -59,7 +59,7 @@ fn add_option_to_logged_commands(state: &StateDir) {
         *path = absolute;
     }
     if let Some(option) = ProcessOption::of(&state) {
-        logging::rewrite_lines(move |line| option.insert_into(line));
+        logging::set_process_option(option.words);
     }
 }
 
@@ -90,7 +90,7 @@ fn start_from_file(
         Ok(own) => {
             // Read the file again now that this node's id is known, because a witness interprets
             // the file differently from a proxy.
-            environment.mac_address = own;
+            environment.id_by_host = own;
             loaded = config::read_at_start(&config_path, &environment)?;
         }
         Err(_) if wait.is_stopped => return Ok(None),

@@ -82,16 +82,13 @@ pub enum StartError {
     /// A thread cannot be started.
     #[error("cannot start the cluster's threads: {0}")]
     Thread(#[source] std::io::Error),
-    /// The operating system did not supply a random number. Never returned; kept for released programs.
-    #[error("cannot get a random number from the system: {0}")]
-    Random(#[source] std::io::Error),
 }
 
 fn identify(
     config: &ProcessSettings,
     environment: &Environment,
 ) -> Result<(LocalMacs, NodeId), NodeIdError> {
-    let macs = LocalMacs::find(environment.mac_address)?;
+    let macs = LocalMacs::find(environment.own_id())?;
     let own = node_id(find_own(&config.peers, &macs)?.mac_address);
     Ok((macs, own))
 }

@@ -4,7 +4,6 @@
 
 use std::collections::HashMap;
 use std::fmt;
-use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -73,12 +72,6 @@ impl Authorities {
 #[derive(Debug)]
 pub struct ClientCertificate(pub(crate) Arc<CertifiedKey>);
 
-// Implement the unwind-safety traits by hand, because rustls stores the private key as a trait
-// object that lacks them. The key is immutable, so a panic cannot leave it half changed. Without
-// these impls, no type that contains a health check would be unwind safe.
-impl UnwindSafe for ClientCertificate {}
-impl RefUnwindSafe for ClientCertificate {}
-
 impl PartialEq for ClientCertificate {
     fn eq(&self, other: &ClientCertificate) -> bool {
         self.0.cert == other.0.cert
@@ -135,9 +128,6 @@ impl CertificateFiles {
             let read = read.or_insert_with(|| client_certificate(file, key_file).map(Arc::new));
             let keys = ["tls_cert_file"];
             tls.certificate = read.clone().map_err(|why| report(&keys, why)).ok();
-        }
-        if let Some(http) = &mut check.http {
-            http.authorities.clone_from(&tls.authorities);
         }
     }
 }

@@ -36,7 +36,7 @@ fn warnings(proxy: &Proxy) -> [String; 2] {
 
 #[track_caller]
 fn assert_advice(proxy: &Proxy, client: &str, group: &str, why: &str) {
-    let command = format!("disable {group} --keep`");
+    let command = format!("disable {group}`");
     for line in warnings(proxy) {
         for part in ["known clients stay", why, &command] {
             assert!(line.contains(part), "{part:?} is not in {line:?}");
@@ -59,7 +59,7 @@ fn assert_no_advice(scene: &Scene) {
 fn the_advice_moves_stranded_clients_and_outlasts_a_reload() {
     let in_file = format!("{CHECK}groups.a.drain = true");
     for (lines, order, why) in [
-        (CHECK, Some("drain a --keep"), "is drained"),
+        (CHECK, Some("drain a"), "is drained"),
         (&in_file, None, "is drained"),
         ("", None, "no health check"),
     ] {
@@ -69,7 +69,7 @@ fn the_advice_moves_stranded_clients_and_outlasts_a_reload() {
         }
         lose_server(&mut scene);
         assert_advice(&scene.proxy, &scene.block.client(0).to_string(), "a", why);
-        scene.command("disable a --keep");
+        scene.command("disable a");
         assert!(!scene.warnings().contains("known clients stay"));
         scene.command("reload");
         assert_eq!(scene.ask(0, 5280), "b");
@@ -126,13 +126,30 @@ fn logged_advice(option: &str) -> String {
 
 #[test]
 fn the_log_advises_commands_with_the_state_folder_of_its_process() {
-    assert_eq!(logged_advice(""), "tcpffee disable a --keep");
+    assert_eq!(logged_advice(""), "tcpffee disable a");
     let folder = tempfile::tempdir().unwrap();
     let folder = folder.path().display();
     assert_eq!(
         logged_advice(&format!("--state .{folder}")),
-        format!("tcpffee --state {folder} disable a --keep")
+        format!("tcpffee --state {folder} disable a")
     );
+}
+
+#[test]
+fn the_log_adds_the_state_folder_to_no_text_of_a_user() {
+    let (block, folder) = (AddressBlock::claim(), tempfile::tempdir().unwrap());
+    let words = "tcpffee check failed, see `tcpffee status`";
+    let check = format!(
+        "healthchecks = [{{ interval = 1, timeout = 1, fall = 1, command = ['/bin/sh', '-c', 'echo \"$0\"; exit 1', '{words}'] }}]"
+    );
+    let script = format!(r#"exec "$0" --state {} "$@""#, folder.path().display());
+    let proxy = Proxy::builder(&settings(&block, &format!("{check}\n{TWO}")))
+        .wrapped(&["sh", "-c", &script])
+        .launch();
+    let line = proxy
+        .log
+        .wait("the check's output", |it| it.contains("check failed"));
+    assert!(line.contains(words), "{line}");
 }
 
 #[test]
@@ -143,7 +160,7 @@ fn the_log_of_an_instance_advises_commands_with_its_name() {
         host.mount_small_disk(folder.as_ref(), 1 << 20);
     }
     let advice = host.run(|| logged_advice("--name licences"));
-    assert_eq!(advice, "tcpffee --name licences disable a --keep");
+    assert_eq!(advice, "tcpffee --name licences disable a");
 }
 
 #[test]
@@ -185,7 +202,7 @@ fn in_a_pair_the_node_that_resets_the_clients_gives_the_advice() {
             assert_eq!(site.cluster.node_mut(2).reload(&config).code, 0);
             site.wait_statuses(&["Draining", "Up"]);
         } else if !check.is_empty() {
-            site.expect("drain 0 --keep", &[]);
+            site.expect("drain 0", &[]);
             site.wait_statuses(&["Draining", "Up"]);
         }
         dying.stop_listening();
@@ -199,7 +216,7 @@ fn in_a_pair_the_node_that_resets_the_clients_gives_the_advice() {
         let client = network::client(0).to_string();
         let node = site.cluster.node(1).process();
         assert_advice(node, &client, "0", why);
-        site.expect("disable 0 --keep", &[]);
+        site.expect("disable 0", &[]);
         site.expect("reload", &[]);
         site.command("reload");
         site.wait_statuses(&["Disabled", "Up"]);

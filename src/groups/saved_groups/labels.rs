@@ -8,7 +8,7 @@
 use std::collections::{BTreeSet, HashMap};
 
 use super::matching::Matches;
-use super::{SavedGroup, groups_of};
+use super::{Renumbering, SavedGroup, groups_of};
 use crate::config::{GroupId, ProcessSettings, derived_ids};
 use crate::groups::StickId;
 use crate::util::stable_hash;
@@ -109,12 +109,15 @@ pub(crate) struct IdentityChanges {
     /// changed.
     pub renamed: Vec<(u64, u64)>,
     pub removed: BTreeSet<u64>,
+    /// The identity of a group whose service has vanished, and that of the group in a new service
+    /// that inherits its order.
+    pub heirs: Vec<(u64, u64)>,
 }
 
 impl IdentityChanges {
     /// Finds the groups whose identity (hash of name or targets) differs between `old` and `new`,
-    /// and the groups that are removed. `before` holds each new group's index in `old`.
-    pub(super) fn find(old: &[SavedGroup], new: &[SavedGroup], before: &[Option<usize>]) -> Self {
+    /// and the groups that are removed.
+    pub(super) fn find(old: &[SavedGroup], new: &[SavedGroup], matches: &Renumbering) -> Self {
         let (mut changes, old_identities) = (IdentityChanges::default(), saved_identities(old));
         let in_force = old
             .iter()
@@ -123,7 +126,11 @@ impl IdentityChanges {
         changes
             .removed
             .extend(in_force.filter_map(|(_, identity)| *identity));
-        for (identity, at) in saved_identities(new).into_iter().zip(before) {
+        let new_identities = saved_identities(new);
+        let identities =
+            |&(at, heir): &(usize, usize)| old_identities[at].zip(new_identities[heir]);
+        changes.heirs = matches.heirs.iter().filter_map(identities).collect();
+        for (identity, at) in new_identities.into_iter().zip(&matches.before) {
             let Some((identity, at)) = identity.zip(*at) else {
                 continue;
             };

@@ -157,7 +157,7 @@ impl Forecaster<'_> {
         let others = candidates_for(groups, port, key, &[group.stick_id], now);
         if others.iter().any(|it| !it.fails_clients(now)) {
             forecast.advise(format!(
-                "to move the group's clients: `tcpffee disable {} --keep`",
+                "to move the group's clients: `tcpffee disable {}`",
                 shell_word(&group.settings.handle())
             ));
             if fails_but_accepts {
@@ -258,10 +258,8 @@ impl Forecaster<'_> {
         if cause == Cause::ConnectFailed {
             return;
         }
-        let out = exclusions(groups, port, key, now);
+        let out = exclusions(groups, port, key, now, |it| shown_status(it, now));
         for (group, why) in out.iter().take(MAX_GROUPS) {
-            let shown = format!("is {}:", shown_status(group, now));
-            let why = why.replacen(&format!("is {}:", group.status()), &shown, 1);
             forecast.note(format!("{} {why}", group.title()));
         }
         if out.len() > MAX_GROUPS {
