@@ -1,6 +1,7 @@
 //! What an ordinary restart keeps, on a standalone node and on the nodes of a cluster.
 
 mod ageing;
+mod imports;
 mod leaving;
 mod udp_sessions;
 

@@ -47,10 +47,13 @@ impl Fallback {
     fn note_unapplied(&self, batches: &[Batch]) {
         let (replica, mut expected) = (&self.cx.replica, HashMap::new());
         for op in batches.iter().flat_map(|batch| &batch.ops) {
-            let (Op::Assign { client, group } | Op::AssignUnanswered { client, group }) = op else {
-                continue;
+            let (key, group) = match op {
+                Op::Assign { client, group } | Op::AssignUnanswered { client, group } => {
+                    (self.key_of(client), *group)
+                }
+                Op::Import { stick, .. } => (stick.key.clone(), Some(stick.group)),
+                _ => continue,
             };
-            let key = self.key_of(client);
             let is_new = replica
                 .stick(key.as_ref())
                 .is_none_or(|it| it.expires <= replica.time());
@@ -81,7 +84,7 @@ impl Fallback {
             || self.cx.replica.state_of(key.as_ref()) == Some(EntryState::Pinned)
     }
 
-    /// Copies into the fallback table the clients that are assigned or moved in the
+    /// Copies into the fallback table the clients that are assigned, moved or newly imported in the
     /// unapplied `batches`.
     fn copy_unapplied(&self, batches: Vec<Batch>, now: Millis) {
         if self.absence().is_some_and(|it| it.has_lapsed) {
@@ -93,6 +96,7 @@ impl Fallback {
         });
         let mut asked = HashSet::new();
         let mut assigned: HashMap<Key, (StickId, Visits)> = HashMap::new();
+        let mut imported = HashMap::new();
         for (op, is_own) in ops {
             let (client, group, visits) = match op {
                 Op::Assign { client, group } => (client, group, Visits::Connected),
@@ -103,6 +107,14 @@ impl Fallback {
                     if !is_own && !asked.contains(&key) && !self.is_used_by_several(&key) =>
                 {
                     assigned.insert(key, (to, Visits::Connected));
+                    continue;
+                }
+                Op::Import { stick, .. } if !is_own || self.cx.speed().shares_log => {
+                    imported.insert(stick.key.clone(), stick);
+                    continue;
+                }
+                Op::Remove { key } => {
+                    imported.remove(&key);
                     continue;
                 }
                 _ => continue,
@@ -133,6 +145,16 @@ impl Fallback {
             self.replace(&mut self.records.lock_shard(key).1, key);
             if self.table.use_of(key, now).is_none() {
                 self.table.add_known(key, group, visits, now);
+                self.table.mark_as_copy(key);
+            }
+        }
+        // A known client keeps its group, because the log may refuse to move it.
+        for stick in imported.into_values() {
+            let key = stick.key.as_ref();
+            let is_new = self.cx.replica.stick(key).is_none()
+                && self.table.use_of(key, now).is_none()
+                && !self.records.has_entry(key, |_| true);
+            if is_new && !has_ended(stick.key.ip) && self.table.import(&stick, now).is_ok() {
                 self.table.mark_as_copy(key);
             }
         }
