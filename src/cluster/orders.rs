@@ -302,6 +302,11 @@ impl Orders {
         };
         self.forget_done(logged, waits);
         self.pass_on_to_heirs(logged);
+        // An earlier process may have removed a group while it had no leader.
+        if self.followed.is_none() && !groups.is_empty() {
+            let plain = logged.iter().filter(|(_, it)| it.order.is_plain());
+            self.removed.extend(plain.map(|(group, _)| group));
+        }
         self.end_plain_of_removed(groups, log);
         let changes = Vec::from_iter(stated.iter().filter_map(|it| self.follow(**it, logged)));
         let keeps_removed = member.is_some_and(|it| it.config.has_details());
