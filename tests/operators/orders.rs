@@ -169,3 +169,27 @@ fn only_the_orders_that_a_node_got_while_it_was_standalone_win_when_it_rejoins()
     await_log(&site);
     wait_statuses(&site, &[1, 2, 3], None, &["Draining", "Up", "Up", "Up"]);
 }
+
+#[test]
+#[ignore = "needs root"]
+fn a_plain_order_ends_if_every_node_removes_its_group_without_a_leader_and_restarts() {
+    let mut site = Site::new(&[1, 2]);
+    site.start(TOP_LEVEL);
+    order(&site, "drain", 0);
+    order(&site, "disable --keep", 1);
+    await_log(&site);
+    site.cluster.kill(&[1, 2]);
+    let without_two = config(site.peers, WITHOUT_TWO);
+    for node in [1, 2] {
+        let node = site.cluster.node_mut(node);
+        node.launch(&without_two);
+        node.wait_ready();
+        node.stop();
+    }
+    site.cluster.config = without_two;
+    site.cluster.start(&[1, 2]);
+    await_log(&site);
+    reload(&mut site, &[1, 2], TOP_LEVEL);
+    await_log(&site);
+    wait_statuses(&site, &[1, 2], None, &["Up", "Disabled", "Up"]);
+}
