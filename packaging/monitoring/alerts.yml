@@ -60,7 +60,8 @@ groups:
           description: "New clients are refused. /api/v1/groups on the instance gives each group's reason."
 
       - alert: TcpffeeGroupOut
-        expr: tcpffee_group_status{status="Disabled"} > 0
+        # A standby, such as a replica, is Disabled although its server is well.
+        expr: tcpffee_group_status{status="Disabled"} > 0 unless on (job, instance, group) tcpffee_group_standby > 0
         for: 1m
         labels:
           severity: warning
@@ -74,7 +75,7 @@ groups:
           description: "Its clients are sent to other groups. `tcpffee status` on the instance gives the reason."
 
       - alert: TcpffeeTargetFailing
-        expr: tcpffee_check_target_failing > 0
+        expr: tcpffee_check_target_failing > 0 unless on (job, instance, group) tcpffee_group_standby > 0
         for: 1m
         labels:
           severity: warning

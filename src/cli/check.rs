@@ -16,6 +16,7 @@ use crate::groups::saved_groups::SavedGroups;
 use crate::groups::{GroupRegistry, SharedStatus, Status};
 use crate::logging;
 use crate::proxy::generation::Generation;
+use crate::stats::api::virtual_ips::keepalived_warning;
 use crate::supervisor::{files, preflight};
 use crate::util::{counted, joined};
 
@@ -51,6 +52,7 @@ pub fn check(state: &StateDir, config_path: Option<&Path>) -> ExitCode {
     let config = loaded.config.clone();
     let generation = Generation::new(1, config, &registry, &all_up, &|_| Vec::new());
     warnings.extend(generation.warnings());
+    warnings.extend(keepalived_warning(&loaded.config));
     // Warn about differences from the groups that the last run saved next to its stick table. This
     // is skipped if this user may not read the saved file.
     let saved = SavedGroups::read(&environment.stick_table_save_path);

@@ -188,6 +188,16 @@ impl HealthView {
         self.checks.read().finds_dead(group)
     }
 
+    /// Returns whether the group has failing checks on this node, and its server answers all of them.
+    pub(crate) fn fails_only_by_wrong_answers(&self, group: GroupId) -> bool {
+        let checks = self.checks.read();
+        let all = checks.checks_of(group).iter();
+        let mut failing = all
+            .filter(|it| it.state() == CheckState::Failing)
+            .peekable();
+        failing.peek().is_some() && failing.all(Check::fails_by_wrong_answers)
+    }
+
     /// Returns whether this node has skipped a command of a newer version in the log of the votes.
     pub(crate) fn has_skipped_commands(&self) -> bool {
         self.votes.as_ref().is_some_and(SharedVotes::has_skipped)

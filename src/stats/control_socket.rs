@@ -95,6 +95,7 @@ impl Statistics {
             after: query.after.as_deref().map(cursor).transpose()?,
             group: group.transpose()?,
             address: query.ip.as_deref().map(address_filter).transpose()?,
+            service: None,
         })
     }
 }

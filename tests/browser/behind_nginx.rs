@@ -3,7 +3,7 @@
 use std::fs;
 use std::net::SocketAddr;
 
-use super::{open, server};
+use super::{execute, open, server};
 use crate::real::nginx;
 use crate::support::guide::{block, changed};
 use crate::support::{Fleet, Proxy, http, real};
@@ -12,7 +12,7 @@ use crate::support::{Fleet, Proxy, http, real};
 #[ignore = "needs chromium and nginx"]
 fn the_pages_work_below_a_path_with_the_password_in_their_address() {
     let fleet = Fleet::new(2);
-    let _proxy = Proxy::start(&fleet.settings);
+    let mut proxy = Proxy::start(&fleet.settings);
     let directory = real::directory();
     let users = directory.path().join("users");
     fs::write(&users, "wall:{PLAIN}secret\n").unwrap();
@@ -30,4 +30,11 @@ fn the_pages_work_below_a_path_with_the_password_in_their_address() {
     // Without its final slash, this address is redirected.
     browser.go(&format!("http://wall:secret@{site}/lb/ui/v1"));
     browser.wait_text("#explorer", "stick_table");
+    execute(&mut browser, "/api/v1/health", "\"ok\"");
+    browser.wait_text(".curl-command", &format!("{site}/lb/api/v1/health"));
+
+    browser.go(&format!("http://wall:secret@{site}/lb/"));
+    browser.wait_text("#link-state", "Live");
+    proxy.stop();
+    browser.wait_text("#verdict-summary", "status 502");
 }

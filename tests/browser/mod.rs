@@ -4,10 +4,13 @@
 
 mod behind_nginx; // below a path, with a password
 pub mod chromium; // drives the browser
+mod details; // time covered, failing checks, focus
+mod drained; // when a server may be switched off
 
 use std::io::Write;
 use std::net::{SocketAddr, TcpStream};
 
+use crate::services::Scene;
 use crate::support::{Fleet, HealthServer, Proxy, Settings, client, eventually, health, real};
 use chromium::Browser;
 use serde_json::json;
@@ -36,6 +39,14 @@ fn assert_clean(browser: &mut Browser, fleet: &Fleet) {
 fn open_dashboard(browser: &mut Browser, fleet: &Fleet) {
     browser.go(&format!("http://{}/", server(fleet)));
     browser.wait_text("#link-state", "Live");
+}
+
+/// Starts a browser that shows the scene's dashboard.
+fn open_scene(scene: &Scene) -> Browser {
+    let mut browser = open();
+    browser.go(&format!("http://{}/", scene.proxy.statistics()));
+    browser.wait_text("#link-state", "Live");
+    browser
 }
 
 /// Replaces the text of the field with this id, and presses Enter.
@@ -454,7 +465,8 @@ fn a_failing_group_is_not_counted_as_up_and_the_virtual_ip_is_shown() {
         fleet.settings.clone().set("connect_timeout", 0.3).text()
     )));
     open_dashboard(&mut browser, &fleet);
-    browser.wait_text("#verdict-headline", "All is well");
+    browser.wait_text("#verdict-headline", "with 1 warning");
+    browser.wait_text("#verdict-concerns", "keepalived's check of 127.0.0.1 fails");
     client::expect_reset(fleet.block.client(0), fleet.listener(5280));
     browser.wait_text("#groups-summary", "1 failing, 1 up");
     browser.wait_text("#services li", "0 of 1 group up, 1 failing");

@@ -1,5 +1,5 @@
 //! Statistics: the API, and the metrics with Grafana's dashboard and the alerts.
 
 mod api;
-mod metrics;
+pub(crate) mod metrics;
 mod requests;

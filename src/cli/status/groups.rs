@@ -4,8 +4,9 @@ use super::Rates;
 use crate::cli::output::{Table, cut, duration, escaped, left, right};
 use crate::config::GroupId;
 use crate::groups::Status;
-use crate::health::CheckResult;
+use crate::health::{CheckResult, CheckState};
 use crate::stats::api::groups::Group;
+use crate::stats::api::healthchecks::Check;
 use crate::stats::api::services::ServiceSummary;
 use crate::util::counted;
 
@@ -160,10 +161,21 @@ pub(super) fn matches(group: &Group, filter: &str) -> bool {
         .into_iter()
         .chain(&group.name)
         .chain(&group.service);
+    let is_failing = |it: &Check| it.observation == CheckState::Failing;
     let mut texts = names.chain(group.targets.iter().map(|it| &it.target));
     group.status.to_string().eq_ignore_ascii_case(&filter)
-        || (group.failing && filter == "failing")
+        || (filter == "failing" && (group.failing || group.healthchecks.iter().any(is_failing)))
         || texts.any(|it| it.to_lowercase().contains(&filter))
+}
+
+/// Describes a group that has no clients here. A plain "drained" means that its server has none at all.
+fn drained(group: &Group) -> String {
+    if group.server_unused {
+        return "drained".to_owned();
+    }
+    let other = group.server_used_by.as_deref().map(escaped);
+    let other = other.map(|label| format!(", but group {label} uses the server"));
+    format!("no client left on this node{}", other.unwrap_or_default())
 }
 
 /// Returns the group's REASON cell: the cause of its status, the progress of a drain, and the
@@ -176,11 +188,11 @@ fn reason(group: &Group) -> String {
         parts.push("its server has failed clients in the last minute".to_owned());
     }
     parts.extend(latest_check_error(group));
-    if group.failing {
+    if group.failing && !(group.drained && group.out_on_purpose) {
         // Show no drain progress, because the cause is a failed server, not an operator's
         // drain.
     } else if group.drained {
-        parts.push("drained".to_owned());
+        parts.push(drained(group));
     } else if let Some(draining) = &group.draining {
         let end = draining
             .drained_in_at_most_seconds

@@ -393,7 +393,7 @@ mod tests {
                  "sticks": 3, "connections": 1,
                  "draining": {"drained_in_at_most_seconds": 41.2}},
                 {"id": 13, "name": null, "status": "Disabled", "reason": "disabled = true",
-                 "drained": true},
+                 "drained": true, "server_unused": true},
             ],
             "health": {"status": "ok", "reasons": [], "warnings": ["group 12 is Draining"]},
         });

@@ -43,6 +43,21 @@ pub(in crate::stats) fn connections(request: &Request<'_>) -> Result<Response, R
         ..Selection::default()
     };
     query.finish()?;
+    // A removed group is known for as long as it has connections.
+    if let Some(id) = group.filter(|_| after.is_none())
+        && let Err(unknown) = generation.groups.find(&id.to_string())
+    {
+        let of_group = Selection {
+            group: selection.group,
+            ..Selection::default()
+        };
+        if matches!(
+            statistics.sources.proxy.count_sessions(&of_group, false),
+            Ok(0)
+        ) {
+            return Err(Response::problem(400, unknown));
+        }
+    }
     let page = statistics.connections_page(&selection, after, limit);
     Ok(Response::json(&page.map_err(|busy| {
         Response::problem(503, busy.to_string())

@@ -1,6 +1,7 @@
 //! Serves `/api/v1/groups`, which shows the server groups, their targets, and the progress of a
 //! drain.
 
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
@@ -10,6 +11,7 @@ use utoipa::ToSchema;
 
 use super::health::is_failing;
 use super::healthchecks::Check;
+use super::hosts::GroupsByHost;
 use super::{Statistics, page_response, seconds};
 use crate::config::GroupId;
 use crate::groups::{self, Status, StickId};
@@ -131,6 +133,14 @@ pub struct Group {
     /// Whether the group is Draining or Disabled, for whatever reason, and has no sticks left and
     /// no connections through this node.
     pub drained: bool,
+    /// Whether the group is drained, and its server certainly has no other clients of this proxy.
+    /// Always false in a cluster, where `tcpffee drain --wait` asks the other nodes.
+    pub server_unused: bool,
+    /// If the group is drained, the label of another group that still uses the same host; otherwise
+    /// null.
+    pub server_used_by: Option<String>,
+    /// Whether an operator or the configuration has drained or disabled the group.
+    pub out_on_purpose: bool,
     /// The progress of the drain; null unless the group is Draining.
     pub draining: Option<Draining>,
     /// The group's health checks, with their results.
@@ -149,6 +159,10 @@ pub struct Group {
     /// start, and `None` if `slow_start` is not set.
     #[serde(skip)]
     pub slow_start_seconds: Option<u64>,
+    /// Whether the group is a standby, such as a database's replica. Filled only for the metrics, and
+    /// only in a service with `key = "everybody"`.
+    #[serde(skip)]
+    pub standby: Option<bool>,
     /// The number of failed connects for each distinct target. Filled only for the metrics.
     #[serde(skip)]
     pub connect_failures: BTreeMap<String, u64>,
@@ -218,7 +232,7 @@ impl Statistics {
     pub fn group(&self, id: u32) -> Option<Group> {
         let generation = self.sources.proxy.in_force();
         let group = generation.groups.get(GroupId(id))?;
-        Some(self.whole_group(group, &generation))
+        Some(self.describer(&generation)(group))
     }
 
     /// Returns at most `limit` groups with ids above `after`, and whether more groups follow.
@@ -230,11 +244,12 @@ impl Statistics {
             .filter(|group| after.is_none_or(|after| group.id.0 > after))
             .peekable();
         let (mut page, mut targets) = (Vec::new(), 0);
+        let describe = self.describer(&generation);
         while page.len() < limit
             && targets < TARGETS_PER_PAGE
             && let Some(group) = following.next()
         {
-            let group = self.whole_group(group, &generation);
+            let group = describe(group);
             let checks = group.healthchecks.iter();
             targets +=
                 group.targets.len() + checks.map(|check| check.targets.len() * 16).sum::<usize>();
@@ -247,6 +262,10 @@ impl Statistics {
     pub(in crate::stats) fn group_counts(&self, generation: &Generation) -> Vec<Group> {
         let groups = generation.groups.iter();
         let mut room = MAX_TARGETS_IN_METRICS;
+        let now = self.sources.clock.now();
+        let is_well =
+            |it: &&groups::Group| !it.settings.healthchecks.is_empty() && !is_failing(it, now);
+        let well = LazyCell::new(|| GroupsByHost::new(generation.groups.iter().filter(is_well)));
         let counts = groups.map(|group| {
             let all = group
                 .targets
@@ -259,7 +278,11 @@ impl Statistics {
                 .all_used()
                 .map(|(_, it)| it)
                 .filter(|it| it.state.failed_connects() > 0);
+            let key = group.settings.service.client_key(self.sources.key_type);
             Group {
+                standby: key
+                    .is_everybody()
+                    .then(|| self.is_standby(group, generation, &well)),
                 connect_failures: all
                     .chain(used.map(|it| (it.configured.to_string(), it.state.failed_connects())))
                     .collect(),
@@ -267,6 +290,50 @@ impl Statistics {
             }
         });
         counts.collect()
+    }
+
+    /// Returns whether checks keep the group out only because another server has the active role. The
+    /// group's server must answer these checks, and pass the checks of another service. Without that
+    /// second proof, a wrong answer may come from a broken server. `well` has the groups that pass.
+    fn is_standby(
+        &self,
+        group: &groups::Group,
+        generation: &Generation,
+        well: &GroupsByHost<'_>,
+    ) -> bool {
+        let mut of_service = generation.groups.of_service(group.service);
+        !group.is_out_on_purpose_anywhere()
+            && !group.state().is_held
+            && self.sources.health.fails_only_by_wrong_answers(group.id)
+            && of_service.any(|it| it.id != group.id && it.status() == Status::Up)
+            && well
+                .sharing_with(group)
+                .any(|it| it.service != group.service)
+    }
+
+    /// Returns a function that gives all statistics of a group. The function examines the other groups
+    /// at most once, when it meets the first drained group.
+    fn describer(&self, generation: &Generation) -> impl Fn(&groups::Group) -> Group {
+        let in_use = LazyCell::new(|| {
+            let groups = generation.groups.iter();
+            GroupsByHost::new(
+                groups.filter(|it| it.status() == Status::Up || !self.counts_of(it).drained),
+            )
+        });
+        // Other nodes, and the connections of removed groups, may use any server.
+        let are_all_clients_known = LazyCell::new(|| {
+            let proxy = &self.sources.proxy;
+            self.sources.cluster.is_none()
+                && proxy.groups_except(&generation.groups).connections == 0
+        });
+        move |group| {
+            let mut whole = self.whole_group(group, generation);
+            if whole.drained {
+                whole.server_used_by = in_use.sharing_with(group).next().map(groups::Group::label);
+                whole.server_unused = whole.server_used_by.is_none() && *are_all_clients_known;
+            }
+            whole
+        }
     }
 
     fn whole_group(&self, group: &groups::Group, generation: &Generation) -> Group {
@@ -315,6 +382,9 @@ impl Statistics {
             bytes_out: traffic.bytes_out,
             ended: BTreeMap::new(),
             drained: status != Status::Up && sticks == 0 && traffic.connections == 0,
+            server_unused: false,
+            server_used_by: None,
+            out_on_purpose: group.is_out_on_purpose_anywhere(),
             draining: None,
             healthchecks: Vec::new(),
             service: group.settings.service.name.clone(),
@@ -323,6 +393,7 @@ impl Statistics {
             slow_start_seconds: group
                 .slow_start
                 .map(|_| slow_start_left.unwrap_or_default().as_secs_f64().ceil() as u64),
+            standby: None,
             connect_failures: BTreeMap::new(),
             traffic,
         }

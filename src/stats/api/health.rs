@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::raft::Raft;
-use super::virtual_ips::UNHELD_ADVICE;
+use super::virtual_ips::{UNHELD_ADVICE, keepalived_warning};
 use super::{Statistics, cluster_health};
 use crate::config;
 use crate::groups::{FAILURE_LASTS, Group, Status};
@@ -211,6 +211,7 @@ impl Statistics {
         warnings.extend(generation.warnings());
         let unheld = self.watch_virtual_ips().into_iter();
         warnings.extend(unheld.map(|(_, line)| format!("{line}; {UNHELD_ADVICE}")));
+        warnings.extend(keepalived_warning(&generation.config));
         warnings.extend(self.evacuation.warnings());
         let last_problems = self.reloads().last_problems.clone();
         if let Some(first) = last_problems.first() {

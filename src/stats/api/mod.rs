@@ -23,6 +23,7 @@ pub mod groups; // serves /api/v1/groups
 pub mod handover; // passes the counters to the new process in an upgrade
 pub mod health; // serves /api/v1/health
 pub mod healthchecks; // serves /api/v1/healthchecks
+mod hosts; // finds the groups that share a server
 pub mod overview; // serves /api/v1/
 pub mod peers; // serves /api/v1/peers
 pub mod process; // the field `process` of /api/v1/: memory, descriptors, CPU time
@@ -30,7 +31,7 @@ pub mod raft; // serves /api/v1/raft
 pub(crate) mod ready; // serves /api/v1/ready
 pub mod services; // serves /api/v1/services
 pub mod stick_table; // serves /api/v1/stick_table
-pub(super) mod virtual_ips; // finds the nodes that hold each virtual IP
+pub(crate) mod virtual_ips; // finds the nodes that hold each virtual IP
 
 use std::path::PathBuf;
 use std::sync::atomic::AtomicBool;

@@ -8,10 +8,11 @@ use super::Statistics;
 use super::health::is_failing;
 use crate::groups::Status;
 use crate::net::address::Port;
-use crate::stats::request::Request;
+use crate::stats::request::{Request, quoted};
 use crate::stats::response::Response;
 #[cfg(test)]
 use crate::stats::spec::document::{Busy, Refused};
+use crate::util::listed;
 
 /// Lists the services
 ///
@@ -47,6 +48,10 @@ pub struct ServiceSummary {
     pub connections: u64,
     /// Whether each of the service's ports has a group that is Up.
     pub takes_new_clients: bool,
+    /// What identifies a client, written as the setting `key`.
+    pub key: String,
+    /// Seconds for which an unused stick is kept; null if the service has no sticks that expire.
+    pub expiration_seconds: Option<f64>,
 }
 
 impl Statistics {
@@ -59,7 +64,11 @@ impl Statistics {
         let mut rows = Vec::from_iter(with_ports.map(|service| {
             let (id, ports) = (service.config.id, || Port::of_service(&service.config));
             let groups = || generation.groups.of_service(id);
+            let key = service.config.client_key(self.sources.key_type);
+            let expires = service.config.sticky && !key.is_everybody();
             ServiceSummary {
+                key: key.to_string(),
+                expiration_seconds: expires.then(|| service.config.expiration.as_secs_f64()),
                 name: service.config.name.clone(),
                 ports: Port::show(ports()),
                 groups: groups().count() as u64,
@@ -73,4 +82,16 @@ impl Statistics {
         rows.sort_by(|one, other| one.name.cmp(&other.name));
         rows
     }
+}
+
+/// Returns the error for a request that names a service which is not among the configured `names`.
+pub(super) fn no_such_service(name: &str, names: &[&str]) -> String {
+    if names.is_empty() {
+        return "the file has no named services".to_owned();
+    }
+    format!(
+        "there is no service {}; services are {}",
+        quoted(name),
+        listed(names, 20)
+    )
 }

@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 #[cfg(test)]
 use utoipa::ToSchema;
 
+use super::services::no_such_service;
 use super::{Statistics, seconds};
 use crate::config::GroupId;
 use crate::groups::{Groups, StickId};
@@ -23,6 +24,8 @@ const SLICE_BYTES_PER_PAGE: usize = 128 * 1_024;
 /// The maximum number of hash table slots that are scanned for one page of sticks, whether or not
 /// they match the filter.
 const SLOTS_PER_PAGE: usize = 131_072;
+/// The maximum number of hash table slots that are scanned for a stick of a removed group or service.
+const MAX_SEARCHED_SLOTS: usize = 4 << 20;
 
 /// Lists the stick table
 ///
@@ -50,13 +53,14 @@ pub fn stick_table(request: &Request<'_>) -> Result<Response, Response> {
         after: query.take("after", parse_cursor)?,
         group: query.take("group", |it| request.statistics.group_id(it))?,
         address: query.take("ip", AddressFilter::parse)?,
+        service: query.take("service", |name| Ok(name.to_owned()))?,
     };
-    let service = query.take("service", |name| Ok(name.to_owned()))?;
     query.finish()?;
-    let mut page = request.statistics.sticks_page(&selection);
-    page.entries
-        .retain(|it| service.is_none() || it.service == service);
-    Ok(Response::json(&page))
+    if selection.after.is_none() {
+        let checked = request.statistics.check_filters(&selection);
+        checked.map_err(|why| Response::problem(400, why))?;
+    }
+    Ok(Response::json(&request.statistics.sticks_page(&selection)))
 }
 
 pub(super) fn parse_cursor(text: &str) -> Result<Cursor, String> {
@@ -76,10 +80,16 @@ pub fn stick(request: &Request<'_>) -> Result<Response, Response> {
     request.expect_no_query()?;
     let key = Key::parse(request.path_parameter);
     let key = key.map_err(|error| Response::problem(400, error.to_string()))?;
+    let config = &request.statistics.sources.proxy.in_force().config;
+    let hint = if key.as_ref().parts().service.is_none() && !config.named_services().is_empty() {
+        "; in a named service, a key has the form SERVICE@KEY"
+    } else {
+        ""
+    };
     match request.statistics.stick(key) {
         Some(stick) => Ok(Response::json(&stick)),
         None => {
-            let detail = format!("{} has no stick", quoted(request.path_parameter));
+            let detail = format!("{} has no stick{hint}", quoted(request.path_parameter));
             Err(Response::problem(404, detail))
         }
     }
@@ -134,7 +144,7 @@ pub struct Stick {
 }
 
 /// The filters, position and size of one page of the stick table.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StickSelection {
     /// The maximum number of sticks on the page.
     pub limit: usize,
@@ -144,9 +154,45 @@ pub struct StickSelection {
     pub group: Option<u32>,
     /// If set, only sticks of this client address or network are listed.
     pub address: Option<AddressFilter>,
+    /// If set, only sticks of the service with this name are listed.
+    pub service: Option<String>,
 }
 
 impl Statistics {
+    /// Fails if a filter names a group or service that is not configured, and has left no sticks behind.
+    fn check_filters(&self, selection: &StickSelection) -> Result<(), String> {
+        let generation = self.sources.proxy.in_force();
+        if let Some(id) = selection.group
+            && let Err(unknown) = generation.groups.find(&id.to_string())
+        {
+            let wanted = generation.groups.stick_id_for(GroupId(id));
+            if self.has_no_stick(|_, of| of == wanted) {
+                return Err(unknown);
+            }
+        }
+        let services = generation.config.services.iter();
+        let names = Vec::from_iter(services.filter_map(|it| it.name.as_deref()));
+        if let Some(name) = selection.service.as_deref()
+            && !names.contains(&name)
+            && self.has_no_stick(|key, _| key.parts().service == Some(name))
+        {
+            return Err(no_such_service(name, &names));
+        }
+        Ok(())
+    }
+
+    /// Returns whether a scan of the whole table has found no wanted stick.
+    fn has_no_stick(&self, is_wanted: impl Fn(KeyRef<'_>, StickId) -> bool) -> bool {
+        let limits = PageLimits {
+            limit: 1,
+            slice_bytes: usize::MAX,
+            slots: MAX_SEARCHED_SLOTS,
+        };
+        let (table, now) = (&self.sources.table, self.sources.clock.now());
+        let (found, next) = table.find(Cursor::START, limits, now, is_wanted);
+        found.is_empty() && next.is_none()
+    }
+
     /// Returns the page of the stick table that `selection` describes.
     pub fn sticks_page(&self, selection: &StickSelection) -> StickPage {
         let (table, now) = (&self.sources.table, self.sources.clock.now());
@@ -159,19 +205,23 @@ impl Statistics {
         let group = selection
             .group
             .map(|id| generation.groups.stick_id_for(GroupId(id)));
-        let has_group = |found: StickId| group.is_none_or(|group| group == found);
+        let service = selection.service.as_deref();
+        let fits = |key: KeyRef<'_>, of: StickId| {
+            group.is_none_or(|group| group == of)
+                && (service.is_none() || key.parts().service == service)
+        };
         let from = selection.after.unwrap_or(Cursor::START);
         let (entries, next) = match selection.address {
-            None => table.find(from, limits, now, |_, of| has_group(of)),
+            None => table.find(from, limits, now, fits),
             Some(AddressFilter::One(ip)) => {
                 let ip = ClientIp::new(ip, generation.config.key_ipv6_prefix);
                 let is_wanted =
-                    |key: KeyRef<'_>, of| key.parts().address == Some(ip) && has_group(of);
+                    |key: KeyRef<'_>, of| key.parts().address == Some(ip) && fits(key, of);
                 // Look up the address directly only if there are no named services. Otherwise scan
                 // the table, because each service stores the client's sticks at a different
                 // position.
                 if generation.config.named_services().is_empty() {
-                    table.find_of_address(ip, selection.after, limits, now, |_, of| has_group(of))
+                    table.find_of_address(ip, selection.after, limits, now, fits)
                 } else {
                     table.find(from, limits, now, is_wanted)
                 }
@@ -179,7 +229,7 @@ impl Statistics {
             Some(network) => {
                 let is_wanted = |key: KeyRef<'_>, of| {
                     let address = key.parts().address;
-                    address.is_some_and(|it| network.contains(it.ip())) && has_group(of)
+                    address.is_some_and(|it| network.contains(it.ip())) && fits(key, of)
                 };
                 table.find(from, limits, now, is_wanted)
             }

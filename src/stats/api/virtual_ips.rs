@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use super::Statistics;
 use crate::cluster::peer_hosts;
+use crate::config::ProcessSettings;
 use crate::net::sys;
 use crate::recovery::Recovery;
 use crate::util::clock::Millis;
@@ -46,17 +47,11 @@ impl Statistics {
         self.virtual_ips.locked().recovery = Some(recovery);
     }
 
-    /// Returns the `movable_addresses`, and each `bind_addr` with `freebind`, with their holders.
+    /// Returns the virtual IPs with their holders.
     pub(super) fn virtual_ips(&self) -> BTreeMap<IpAddr, Holders> {
         let config = &self.sources.proxy.in_force().config;
-        let is_of_node = |ip: IpAddr| config.peers.iter().any(|it| it.host.parse() == Ok(ip));
-        let services = config.services.iter().filter(|it| it.freebind);
-        let addresses: BTreeSet<&IpAddr> = services
-            .flat_map(|it| &it.bind_addrs)
-            .filter(|&&ip| !ip.is_unspecified() && !ip.is_loopback() && !is_of_node(ip))
-            .chain(&config.movable_addresses)
-            .collect();
-        let applies = self.sources.cluster.is_some() && !config.is_witness && !addresses.is_empty();
+        let addresses = configured(config);
+        let applies = self.sources.cluster.is_some() && !addresses.is_empty();
         let Some(Ok(here)) = applies.then(sys::interface_addresses) else {
             return BTreeMap::new();
         };
@@ -99,6 +94,35 @@ impl Statistics {
         let line = |ip| format!("no node holds the virtual IP {ip}, so its clients reach no proxy");
         unheld.into_keys().map(|ip| (ip, line(ip))).collect()
     }
+}
+
+/// Returns the `movable_addresses`, and each `bind_addr` with `freebind`. A witness and a standalone
+/// node have no virtual IP.
+fn configured(config: &ProcessSettings) -> BTreeSet<&IpAddr> {
+    if config.peers.is_empty() || config.is_witness {
+        return BTreeSet::new();
+    }
+    let is_of_node = |ip: IpAddr| config.peers.iter().any(|it| it.host.parse() == Ok(ip));
+    let services = config.services.iter().filter(|it| it.freebind);
+    services
+        .flat_map(|it| &it.bind_addrs)
+        .filter(|&&ip| !ip.is_unspecified() && !ip.is_loopback() && !is_of_node(ip))
+        .chain(&config.movable_addresses)
+        .collect()
+}
+
+/// Returns a warning if the node has a virtual IP, but no statistics on 127.0.0.1. The shipped
+/// keepalived.conf asks there whether the node is ready.
+pub(crate) fn keepalived_warning(config: &ProcessSettings) -> Option<String> {
+    let socket = config.stats_bind_socket;
+    let (ip, port) = (socket.ip().to_canonical(), socket.port());
+    let virtual_ip = configured(config).pop_first()?;
+    (!ip.is_unspecified() && ip != Ipv4Addr::LOCALHOST).then(|| {
+        format!(
+            "stats_bind_socket is {socket}, so keepalived's check of 127.0.0.1 fails, and this node cannot take \
+             the virtual IP {virtual_ip}; use 127.0.0.1:{port} or 0.0.0.0:{port}, unless keepalived asks {socket}"
+        )
+    })
 }
 
 /// Returns whether `ip` may work although no node reports it. Nodes report no link-local addresses, and

@@ -27,6 +27,12 @@ const GROUPS: &[Metric<Snapshot>] = &[
         |node, out| by_group(node, out, |group| Some(group.failing.into())),
     ),
     gauge(
+        "tcpffee_group_standby",
+        "Whether a group is a standby, such as a replica: another group is Up, and the server answers its failing checks \
+         and passes those of another service. Only if the key is everybody.",
+        |node, out| by_group(node, out, |group| group.standby.map(u64::from)),
+    ),
+    gauge(
         "tcpffee_group_status",
         "1 for a group's current status, 0 for the other statuses.",
         |node, out| {

@@ -82,7 +82,10 @@ fn every_entry_is_listed_once_while_others_come_and_go() {
     let both = sticks(server, &format!("ip={a}.{b}.{c}.0/24&group=0"));
     assert!(!both.is_empty() && both.iter().all(|entry| entry["group"] == 0));
     assert!(sticks(server, "ip=192.0.2.1").is_empty());
-    assert!(sticks(server, "group=77").is_empty());
+    assert_eq!(
+        http::get(server, "/api/v1/stick_table?group=77").status,
+        400
+    );
     // One entry, with its fields.
     let (_, open) = client::greet(one, fleet.listener(PORT)).unwrap();
     let entry = http::json(server, &format!("/api/v1/stick_table/{one}"));
@@ -153,4 +156,27 @@ fn keys_are_found_whatever_bytes_their_slices_have() {
     let overview = http::json(server, "/api/v1/");
     let of_top_level = named_service::either("IP_WITH_FIRST_MESSAGE_SLICE", "IP");
     assert_eq!(overview["key_type"], of_top_level);
+}
+
+#[test]
+fn a_filter_finds_a_small_service_and_an_unknown_name_is_an_error() {
+    let scene = crate::services::Scene::start(
+        "expiration = 300\nservices.web = { ports = 5280, servers = '$a' }\n\
+         services.few = { ports = 5281, servers = '$b' }",
+    );
+    for client in 0..60 {
+        scene.open(client, if client < 3 { 5281 } else { 5280 }, b"");
+    }
+    assert_eq!(scene.list("stick_table?service=few&limit=3").len(), 3);
+    let of_client = format!("stick_table/{}", scene.block.client(0));
+    for (path, status, words) in [
+        ("stick_table?service=webb", 400, "services are "),
+        ("stick_table?group=99", 400, "groups are "),
+        ("connections?group=99", 400, "groups are "),
+        (&of_client, 404, "SERVICE@"),
+    ] {
+        let answer = http::get(scene.proxy.statistics(), &format!("/api/v1/{path}"));
+        assert_eq!(answer.status, status, "{path}");
+        assert!(answer.text().contains(words), "{}", answer.text());
+    }
 }

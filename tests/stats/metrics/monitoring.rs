@@ -1,12 +1,13 @@
 //! Grafana's dashboard and the alerts use metrics that exist.
 
 use std::collections::BTreeSet;
+use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Command;
 
 use serde_json::Value;
 
-use crate::support::{Fleet, Proxy, real};
+use crate::support::{Fleet, Proxy, http, real};
 
 /// The program that knows Prometheus' formats, and its package.
 const PROMTOOL: (&str, &str) = ("promtool", "prometheus");
@@ -52,6 +53,36 @@ fn graphs_name_groups_and_nodes_instead_of_showing_their_ids() {
     for id in ["{{group}}", "{{member}}", "by (group"] {
         assert!(!dashboard.contains(id), "{id}");
     }
+}
+
+/// Checks that exactly these alerts would fire if a proxy's metrics stayed as they are for 15 minutes.
+pub(crate) fn assert_alerts(statistics: SocketAddr, alerts: &[&str]) {
+    let metrics = http::get(statistics, "/metrics").text();
+    let samples = metrics.lines().filter(|it| !it.starts_with('#'));
+    let series = samples.filter_map(|it| it.rsplit_once(' ')).map(
+        |(series, value)| serde_json::json!({"series": series, "values": format!("{value}+0x15")}),
+    );
+    let expected = alerts
+        .iter()
+        .map(|name| serde_json::json!({"labels": format!("{{alertname=\"{name}\"}}"), "value": 1}));
+    let file = serde_json::json!({
+        "rule_files": [concat!(env!("CARGO_MANIFEST_DIR"), "/packaging/monitoring/alerts.yml")],
+        "tests": [{
+            "interval": "1m",
+            "input_series": Vec::from_iter(series),
+            "promql_expr_test": [{
+                "expr": "group by (alertname) (ALERTS)",
+                "eval_time": "15m",
+                "exp_samples": Vec::from_iter(expected),
+            }],
+        }],
+    });
+    let directory = real::directory();
+    let path = directory.path().join("test.yml");
+    std::fs::write(&path, file.to_string()).unwrap();
+    let mut command = Command::new(real::find(PROMTOOL.0, PROMTOOL.1));
+    command.args(["test", "rules"]).arg(path);
+    real::run(command);
 }
 
 fn check_rules(rules: &str) {

@@ -25,7 +25,7 @@ use crate::net::address::Port;
 use crate::proxy::generation::Generation;
 use crate::proxy::service::Service;
 use crate::proxy::{End, FailedSession, OpenSession};
-use crate::stats::request::{Query, Request};
+use crate::stats::request::{Query, Request, quoted};
 use crate::stats::response::Response;
 #[cfg(test)]
 use crate::stats::spec::document::{Busy, Refused};
@@ -162,7 +162,10 @@ impl Statistics {
                 && (question.address.is_none()
                     || service.config.client_key(self.sources.key_type).has_address)
         };
-        if question.services.iter().all(leaves_a_stick)
+        if question.address.is_none() && resembles_address(query.client.trim()) {
+            let text = quoted(query.client.trim());
+            notes.push(format!("{text} is no IP address, so it was taken as a key"));
+        } else if question.services.iter().all(leaves_a_stick)
             && services
                 .iter()
                 .all(|it| it.is_unused() && it.outcome == Outcome::Served)
@@ -278,6 +281,15 @@ impl Statistics {
             )
         })
     }
+}
+
+/// Returns whether `text` may be a mistyped IP address, such as `192.0.2.256` or `2001:db8:::1`.
+fn resembles_address(text: &str) -> bool {
+    let has_only = |radix| {
+        text.chars()
+            .all(|it| it.is_digit(radix) || ".:".contains(it))
+    };
+    (text.contains('.') && has_only(10)) || (text.contains("::") && has_only(16))
 }
 
 /// Warns if the client has given up its latest connections on some port without an answer. They are

@@ -8,6 +8,7 @@ use crate::net::address::Port;
 use crate::proxy::generation::Generation;
 use crate::proxy::service::Service;
 use crate::proxy::{FailedSession, Selection};
+use crate::stats::api::services::no_such_service;
 use crate::stats::request::quoted;
 use crate::stick_table::{AddressFilter, ClientIp, Key};
 use crate::util::listed;
@@ -84,14 +85,12 @@ impl<'g> Question<'g> {
         {
             question.keep(
                 |it| it.name.as_deref() == Some(name),
-                || match &names[..] {
-                    [] => "the file has no named services".to_owned(),
-                    _ if names.contains(&name) => format!("the key belongs to service {name}"),
-                    names => format!(
-                        "there is no service {}; services are {}",
-                        quoted(name),
-                        listed(names, 20)
-                    ),
+                || {
+                    if names.contains(&name) {
+                        format!("the key belongs to service {name}")
+                    } else {
+                        no_such_service(name, &names)
+                    }
                 },
             )?;
         }

@@ -178,6 +178,7 @@ fn groups() -> Vec<Group> {
         slow_start_seconds: Some(49),
         connect_failures: BTreeMap::from([("192.0.2.1:80".to_owned(), 27)]),
         failing: true,
+        standby: Some(true),
         traffic,
         ..empty_group()
     };

@@ -34,6 +34,7 @@ fn every_metric_has_its_own_value() {
         ("tcpffee_service_groups_up", &[("service", "mail")], 36.0),
         ("tcpffee_group_failing", &[("group", "1")], 1.0),
         ("tcpffee_group_failing", &[("group", "2")], 0.0),
+        ("tcpffee_group_standby", &[("group", "1")], 1.0),
         ("tcpffee_accepting", &[], 1.0),
         ("tcpffee_configuration_generation", &[], 7.0),
         ("tcpffee_reloads_total", &[("outcome", "succeeded")], 6.0),

@@ -28,6 +28,11 @@ async function fetchJson(path) {
       headers: { Accept: "application/json" },
       signal: AbortSignal.timeout(TIME_LIMIT_MS),
     });
+    // A web server in front of the proxy sends its own errors as HTML.
+    const isJson = /json/.test(response.headers.get("Content-Type"));
+    if (!isJson) {
+      throw new Error(`the answer has status ${response.status}, and is not from tcpffee's API`);
+    }
     return { status: response.status, body: await response.json(), next: nextOf(response.headers.get("Link")) };
   } catch (error) {
     throw new RequestError(messageOf(error), { cause: error });

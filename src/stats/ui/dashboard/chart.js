@@ -1,8 +1,7 @@
 // Small charts of the last minutes.
 
 import { el, setText, setAttribute, svg } from "./dom.js";
-import { duration } from "./format.js";
-import { GAP_MS, shownWindow } from "./series.js";
+import { GAP_MS, coveredTime, shownWindow } from "./series.js";
 
 const WIDTH = 300;
 const HEIGHT = 56;
@@ -44,11 +43,10 @@ export class Chart {
       setAttribute(this.#lines[at], "d", runs.map(line).join(""));
       setAttribute(this.#areas[at], "d", runs.map(area).join(""));
     });
-    // In whole minutes, so that a screen reader does not announce it every second.
-    const period = duration(Math.floor(window / 60000) * 60);
+    const period = coveredTime(series[0].points[0]?.time ?? now, now);
     setText(this.#since, period);
     setText(this.#most, `max ${write(most)}`);
-    setAttribute(this.#drawing, "aria-label", `${this.#title} in the last ${period}, at most ${write(most)}`);
+    setAttribute(this.#drawing, "aria-label", `${this.#title} ${period}, at most ${write(most)}`);
   }
 }
 

@@ -53,6 +53,7 @@ export function show(element, isShown) {
 export function syncChildren(parent, items, keyOf, make) {
   const known = (parent.viewsByKey ??= new Map());
   const kept = new Set();
+  const focused = parent.contains(document.activeElement) ? document.activeElement : null;
   let at = parent.firstChild;
   for (const item of items) {
     const key = keyOf(item);
@@ -75,6 +76,18 @@ export function syncChildren(parent, items, keyOf, make) {
       known.delete(key);
     }
   }
+  // An element loses the focus when it is moved or removed.
+  if (focused !== null && document.activeElement === document.body) {
+    focusOn(focused.isConnected ? focused : parent);
+  }
+}
+
+/** Gives any element the focus, without scrolling. */
+export function focusOn(element) {
+  if (element.tabIndex < 0) {
+    element.tabIndex = -1; // without the attribute, a plain element refuses the focus
+  }
+  element.focus({ preventScroll: true });
 }
 
 const MARKS = {

@@ -5,8 +5,11 @@ import { clock, count } from "./format.js";
 
 /** Shows the latest failures. A click on a client calls `search` with its key or address. */
 export function showFailures({ entries }, search) {
-  const rows = entries.map((failure, at) => ({ ...failure, at, key: searchTextOf(failure) }));
-  syncChildren(byId("failures"), rows, ({ key, at }) => `${at} ${key}`, ({ key }) => {
+  const keys = entries.map(searchTextOf);
+  // A row keeps its element, and so the focus, when other clients' failures push it down.
+  const repeats = (at) => keys.slice(0, at).filter((key) => key === keys[at]).length;
+  const rows = entries.map((failure, at) => ({ ...failure, key: keys[at], repeat: repeats(at) }));
+  syncChildren(byId("failures"), rows, ({ key, repeat }) => `${repeat} ${key}`, ({ key }) => {
     const button = el("button", { type: "button", class: "place", title: "Explain this client" }, key);
     button.addEventListener("click", () => search(key));
     return failureView(button);

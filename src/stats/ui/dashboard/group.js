@@ -16,6 +16,18 @@ export const STATES = Object.keys(LEVELS);
 /** The status alone does not tell a crashed server from one that an operator has taken out. */
 export const stateOf = ({ failing, status }) => (failing ? "Failing" : status);
 
+/** The error of a failing check that leaves the group Up, as with `fall_action = "Up"`; otherwise "". */
+export function checkWarningOf(group) {
+  const targets = stateOf(group) === "Up" ? group.healthchecks.flatMap((check) => check.targets) : [];
+  const failing = targets.find(({ state }) => state === "failing");
+  return failing ? `the check of ${failing.target} is failing: ${failing.last_error ?? "no reason known"}` : "";
+}
+
+/** Whether the group is Up, and fails no check. */
+export const isWell = (group) => stateOf(group) === "Up" && checkWarningOf(group) === "";
+
+const levelOf = (group) => (checkWarningOf(group) === "" ? LEVELS[stateOf(group)] : "warning");
+
 /** Counts groups by `stateOf`. The API's own counts overlap, because a failing group can have the status Up. */
 export const countIn = (state, groups) => groups.filter((group) => stateOf(group) === state).length;
 
@@ -23,24 +35,23 @@ export const countIn = (state, groups) => groups.filter((group) => stateOf(group
 export const titleOf = ({ id, label }) => (label.split(" ")[0] === `${id}` ? `Group ${label}` : label);
 
 /** One line, which opens to show the card. */
-export function rowView() {
+export function rowView({ group: { id } }) {
   const sign = mark();
   const title = el("b");
   const status = el("span", { class: "status" });
   const reason = el("span");
   const clients = el("span", { class: "note" });
   const card = el("div", { class: "groups" });
-  const element = el("details", {}, el("summary", { class: "row" }, sign, title, status, reason, clients), card);
+  const element = el("details", { "data-row": id }, el("summary", { class: "row" }, sign, title, status, reason, clients), card);
   const showCard = (entry) => syncChildren(card, element.open ? [entry] : [], () => "", cardView);
   return {
     element,
     update(entry) {
       const { group } = entry;
-      const state = stateOf(group);
-      setAttribute(element, "data-level", LEVELS[state]);
-      setMark(sign, LEVELS[state]);
+      setAttribute(element, "data-level", levelOf(group));
+      setMark(sign, levelOf(group));
       setText(title, titleOf(group));
-      setText(status, state);
+      setText(status, stateOf(group));
       setText(reason, reasonOf(group) || roleOf(group));
       setText(clients, `${counted(group.sticks, "stick")}, ${counted(group.connections, "connection")}`);
       showCard(entry);
@@ -96,12 +107,12 @@ function parts(group) {
   return { card, heading, sign, status, reason, progress, figures, trends, chart, targets, checks, ended };
 }
 
-function reasonOf({ reason, failing }) {
-  return reason === "" && failing ? "its server has failed clients in the last minute" : reason;
+function reasonOf(group) {
+  return group.reason || (group.failing ? "its server has failed clients in the last minute" : checkWarningOf(group));
 }
 
 function showState(part, group, since) {
-  const level = LEVELS[stateOf(group)];
+  const level = levelOf(group);
   setAttribute(part.card, "data-status", group.status);
   setAttribute(part.card, "data-level", level);
   setMark(part.sign, level);
@@ -122,14 +133,13 @@ function roleOf({ backup, weight }) {
 }
 
 /** What happens to the clients of a group that is failing or not Up. */
-function progressOf({ status, failing, draining, drained, sticks, connections }) {
+function progressOf(group) {
+  const { status, failing, draining, drained, sticks, connections } = group;
+  if (drained && (!failing || group.out_on_purpose)) {
+    return drainedSentence(group);
+  }
   if (failing) {
     return { Up: "Its clients stay", Draining: "It gets no new clients", Disabled: "It gets no clients" }[status];
-  }
-  if (drained) {
-    return status === "Draining"
-      ? "Drained: no client is left, the server may be switched off"
-      : "No client is left";
   }
   if (draining !== null) {
     return `Draining for ${duration(draining.for_seconds)}: ${drainingSentence(draining)}`;
@@ -139,6 +149,15 @@ function progressOf({ status, failing, draining, drained, sticks, connections })
   }
   const open = `${counted(connections, "connection")} still open`;
   return `${open}; ${counted(sticks, "stick")} will get another group at the next connection`;
+}
+
+/** Other groups and other nodes may still use the server of a group that has no clients here. */
+function drainedSentence({ server_unused: isUnused, server_used_by: other }) {
+  if (isUnused) {
+    return "Drained: no client is left, the server may be switched off";
+  }
+  const rest = other === null ? "the server may still have others" : `group ${other} uses the server`;
+  return `This group has no client left on this node, but ${rest}`;
 }
 
 function showFigures({ figures, trends, ended }, series, group) {

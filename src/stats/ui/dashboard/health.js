@@ -2,7 +2,7 @@
 
 import { byId, el, syncChildren, mark, setText, setAttribute, setMark, show } from "./dom.js";
 import { clock, count, counted } from "./format.js";
-import { countIn } from "./group.js";
+import { checkWarningOf, countIn } from "./group.js";
 
 /** Further reasons and warnings are folded away. */
 const SHOWN_CONCERNS = 4;
@@ -13,14 +13,18 @@ byId("verdict-mark").append(verdictMark);
 
 /** Shows the health with its reasons and warnings. */
 export function showHealth(health, overview, groups) {
-  const { level, headline, word } = judge(health);
+  const checkWarnings = groups
+    .filter((group) => checkWarningOf(group) !== "")
+    .map((group) => `group ${group.label} is Up, but ${checkWarningOf(group)}`);
+  const warnings = [...health.warnings, ...checkWarnings];
+  const { level, headline, word } = judge({ ...health, warnings });
   setAttribute(verdict, "data-level", level);
   setMark(verdictMark, level);
   setText(byId("verdict-headline"), headline);
   setText(byId("verdict-summary"), summary(overview, groups));
   showConcerns(numbered([
     ...health.reasons.map((text) => ({ level: "bad", text })),
-    ...health.warnings.map((text) => ({ level: "warning", text: reworded(text, groups) })),
+    ...warnings.map((text) => ({ level: "warning", text: reworded(text, groups) })),
   ]));
   setTitle(word, overview);
 }
@@ -99,8 +103,8 @@ export function showLive(time) {
 /** Shows that the proxy does not answer, so that everything on the page is old. */
 export function showLost(since, problem) {
   setAttribute(document.body, "data-link", "lost");
-  setText(byId("link-state"), "Lost");
-  setText(byId("link-time"), clock(since));
+  setText(byId("link-state"), "Lost:");
+  setText(byId("link-time"), `the values are old, from ${clock(since)}`);
   setAttribute(verdict, "data-level", "unknown");
   setMark(verdictMark, "unknown");
   setText(byId("verdict-headline"), `No answer from the proxy since ${clock(since)}, trying again`);

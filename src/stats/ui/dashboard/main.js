@@ -42,7 +42,7 @@ async function refresh() {
   }
   document.body.toggleAttribute("data-witness", overview.witness);
   showTotals(now, overview);
-  showProcess(now, overview);
+  showProcess(now, overview, services);
   if (pages !== null) {
     groups = pages.flat();
     groupRounds = Math.min(pages.length, MAX_GROUP_ROUNDS);

@@ -1,7 +1,7 @@
 // The process, and why connections ended.
 
 import { byId, el, syncChildren, setText, setAttribute } from "./dom.js";
-import { bytes, clock, count, counted, duration, nodeTitle } from "./format.js";
+import { bytes, clock, count, counted, duration, nodeTitle, serviceTitle } from "./format.js";
 import { Growth, Rate } from "./series.js";
 
 /** Normal reasons. The others are highlighted. */
@@ -10,13 +10,13 @@ const ORDERLY = new Set(["client_finished", "target_finished"]);
 const ended = new Growth();
 const cpu = new Rate();
 
-/** Shows an overview that was read at `now`. */
-export function showProcess(now, overview) {
+/** Shows an overview and the services, as read at `now`. */
+export function showProcess(now, overview, services) {
   ended.count(now, overview.totals.ended);
   cpu.count(now, overview.process.cpu_seconds);
   showIdentity(overview);
   showEndings(overview.totals.ended);
-  syncChildren(byId("process"), facts(overview), ({ title }) => title, factView);
+  syncChildren(byId("process"), facts(overview, services), ({ title }) => title, factView);
 }
 
 function showIdentity({ version, node, host, witness, uptime_seconds: uptime, virtual_ips: virtualIps = {} }) {
@@ -28,22 +28,25 @@ function showIdentity({ version, node, host, witness, uptime_seconds: uptime, vi
 }
 
 function showEndings(counters) {
+  const period = ended.coveredTime.replace(/^./, (letter) => letter.toUpperCase());
+  setText(byId("endings-period"), period);
   const rows = Object.entries(counters)
     .filter(([, total]) => total > 0)
-    .map(([reason, total]) => ({ reason, total, lately: ended.of(reason, total) }));
+    .map(([reason, total]) => ({ reason, total, period, lately: ended.of(reason, total) }));
   rows.sort((a, b) => b.lately - a.lately || b.total - a.total);
   syncChildren(byId("endings"), rows, ({ reason }) => reason, endingView);
   byId("endings-none").hidden = rows.length > 0;
 }
 
 function endingView({ reason }) {
-  const lately = el("td", { "data-title": "Lately" });
+  const lately = el("td");
   const total = el("td", { "data-title": "Since the start" });
   const name = el("th", { scope: "row" }, reason.replaceAll("_", " "));
   const element = el("tr", {}, name, lately, total);
   return {
     element,
     update(row) {
+      setAttribute(lately, "data-title", row.period);
       setText(lately, count(row.lately));
       setText(total, count(row.total));
       setAttribute(element, "data-orderly", ORDERLY.has(reason));
@@ -51,11 +54,11 @@ function endingView({ reason }) {
   };
 }
 
-function facts({ key_type: keyType, started, generation, sticks, reloads, saves, process }) {
+function facts({ started, generation, sticks, reloads, saves, process }, services) {
   return [
     { title: "Started", text: `${clock(new Date(started))}, process ${process.pid}` },
-    { title: "Key", text: KEY_TYPES[keyType] },
-    { title: "Expiration", text: `${duration(sticks.expiration_seconds)} after the last activity` },
+    { title: "Key", text: byService(services, ({ key }) => key) },
+    { title: "Expiration", text: byService(services, expirationOf) },
     { title: "Stick table", text: stickCounts(sticks) },
     { title: "Configuration", text: reloadsOf(generation, reloads), isTrouble: reloads.last_problems.length > 0 },
     { title: "Saves", text: savesOf(saves), isTrouble: saves.last_error !== null },
@@ -65,6 +68,17 @@ function facts({ key_type: keyType, started, generation, sticks, reloads, saves,
     { title: "Threads", text: count(process.threads) },
     { title: "Log lines lost", text: count(process.log_lines_lost), isTrouble: process.log_lines_lost > 0 },
   ];
+}
+
+/** The text that all services have, or else each text with its services. */
+function byService(services, textOf) {
+  const texts = [...new Set(services.map(textOf))];
+  const names = (text) => services.filter((service) => textOf(service) === text).map(({ name }) => serviceTitle(name));
+  return texts.length > 1 ? texts.map((text) => `${names(text).join(", ")}: ${text}`).join("; ") : texts[0] ?? "–";
+}
+
+function expirationOf({ expiration_seconds: seconds }) {
+  return seconds === null ? "none" : `${duration(seconds)} after the last activity`;
 }
 
 function stickCounts({ assignments, hits, reassignments, expiries, evictions, refusals }) {
@@ -110,10 +124,3 @@ function factView({ title }) {
     },
   };
 }
-
-const KEY_TYPES = {
-  IP: "client address",
-  IP_WITH_FIRST_MESSAGE_SLICE: "client address and slice of the first message",
-  FIRST_MESSAGE_SLICE: "slice of the first message",
-  NONE: "none: everybody is one client",
-};

@@ -1,7 +1,7 @@
 // The search. It explains what happens to one client, or lists the sticks and connections of a network.
 
 import { RequestError, get } from "./api.js";
-import { byId, el, mark, setMark, setText, show } from "./dom.js";
+import { byId, el, focusOn, mark, setMark, setText, show } from "./dom.js";
 import { failureList } from "./failures.js";
 import { bytes, clock, count, counted, duration, serviceTitle } from "./format.js";
 
@@ -19,6 +19,7 @@ const OUTCOMES = {
   doubtful: ["warning", "May fail"],
   refused: ["bad", "Refused"],
 };
+const NEW_CLIENT = ["unknown", "Would be served"];
 
 let search = null;
 let labels = new Map();
@@ -42,14 +43,18 @@ export function searchFor(text) {
   byId("search-text").value = text;
   byId("search").scrollIntoView({ block: "nearest" });
   byId("search-found").replaceChildren();
-  search = { text, sticks: [], next: null };
+  show(byId("search-more"), false);
+  search = { text, sticks: [], next: null, isBusy: false };
   void goOn();
 }
 
 async function goOn() {
   const mine = search;
+  if (mine.isBusy) {
+    return;
+  }
+  mine.isBusy = true;
   setText(byId("search-state"), "Searching…");
-  show(byId("search-more"), false);
   try {
     const { state, parts } = await (mine.text === "" || NETWORK.test(mine.text) ? list(mine) : explain(mine));
     if (mine === search) {
@@ -64,18 +69,28 @@ async function goOn() {
       throw error; // a bug in this page
     }
   }
+  mine.isBusy = false;
   if (mine === search) {
-    show(byId("search-more"), mine.next !== null && mine.sticks.length < MAX_SHOWN);
+    offerMore(mine.next !== null && mine.sticks.length < MAX_SHOWN);
   }
+}
+
+/** Shows or hides the button for more sticks. When it is hidden, its focus goes to the results. */
+function offerMore(hasMore) {
+  if (!hasMore && document.activeElement === byId("search-more")) {
+    focusOn(byId("search-found"));
+  }
+  show(byId("search-more"), hasMore);
 }
 
 async function explain({ text }) {
   const { client, notes, services } = await get(`api/v1/explain?client=${encodeURIComponent(text)}`);
-  return { state: `Client ${client}`, parts: [...services.map(explanation), ...notes.map(sentence)] };
+  return { state: `Client ${client}`, parts: [...notes.map(sentence), ...services.map(explanation)] };
 }
 
-function explanation({ service, ports, outcome, now, failures, history, advice, connections, connections_left_out: leftOut }) {
-  const [level, word] = OUTCOMES[outcome];
+function explanation({ service, ports, outcome, now, sticks, failures, history, advice, connections, connections_left_out: leftOut }) {
+  const isNew = [sticks, connections, failures, history].every((list) => list.length === 0);
+  const [level, word] = isNew && outcome === "served" ? NEW_CLIENT : OUTCOMES[outcome];
   const sign = mark();
   setMark(sign, level);
   const badge = el("span", { class: "badge" }, sign, word);

@@ -1,5 +1,7 @@
 // The values of the last minutes, and rates that are computed from them.
 
+import { clock } from "./format.js";
+
 /** How long values are kept. */
 const WINDOW_MS = 5 * 60 * 1000;
 /** The shortest time that a chart shows, on a page that was just opened. */
@@ -10,6 +12,11 @@ const opened = Date.now();
 /** The time that the charts show. */
 export function shownWindow(now) {
   return Math.min(WINDOW_MS, Math.max(LEAST_WINDOW_MS, now - opened));
+}
+
+/** Names the time that values from `start` on cover. The page has none from before it was opened. */
+export function coveredTime(start, now) {
+  return now - start < WINDOW_MS - GAP_MS ? `since ${clock(new Date(start))}` : "in the last 5 min";
 }
 
 /** Between two values with more time between them than this, a chart has a gap. */
@@ -89,6 +96,11 @@ export class Growth {
     while (this.#snapshots.length > 1 && this.#snapshots[0].time < time - WINDOW_MS) {
       this.#snapshots.shift();
     }
+  }
+
+  /** Names the time that `of` covers. */
+  get coveredTime() {
+    return coveredTime(this.#snapshots[0].time, this.#snapshots.at(-1).time);
   }
 
   /** The growth of a counter that now has this value. */

@@ -2,7 +2,7 @@
 
 import { byId, el, syncChildren, mark, setText, setAttribute, setMark } from "./dom.js";
 import { count, counted, serviceTitle } from "./format.js";
-import { countIn } from "./group.js";
+import { countIn, isWell } from "./group.js";
 
 const LEVELS = ["bad", "warning", "good"];
 
@@ -27,7 +27,7 @@ function judge({ takes_new_clients: takesNew }, own) {
   if (!takesNew || failing === groups) {
     return { level: "bad", state };
   }
-  return { level: failing > 0 || up < groups ? "warning" : "good", state };
+  return { level: own.every(isWell) ? "good" : "warning", state };
 }
 
 function serviceView({ name }) {

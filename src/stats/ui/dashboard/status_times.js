@@ -1,16 +1,21 @@
 // Since when each group has its status: from the events, or from changes that this page has seen.
 
-/** By group id: `{status, time}`. The time is null until the page has seen a change. */
+import { stateOf } from "./group.js";
+
+/** By group id: `{state, time}`. The time is null if it is unknown. */
 const seen = new Map();
 
 /** When the status of each group began, by id. Groups for which this is unknown are left out. */
 export function statusTimes(events, groups) {
   const times = new Map();
-  for (const { id, label, status, draining, failing } of groups) {
-    const seenAt = seenChange(id, status);
+  for (const group of groups) {
+    const { id, label, status, draining, failing } = group;
+    // The status and events of a group that is out on purpose do not tell when its server has failed.
+    const hasFailedWhileOut = failing && group.out_on_purpose;
+    const seenAt = seenChange(group);
     // A group that is drained on purpose shows the API's time with its progress.
     const needsTime = status !== "Up" && (draining === null || failing);
-    const time = needsTime && (newestEvent(events, label) ?? seenAt);
+    const time = hasFailedWhileOut ? seenAt : needsTime && (newestEvent(events, label) ?? seenAt);
     if (time) {
       times.set(id, time);
     }
@@ -24,10 +29,21 @@ function newestEvent(events, label) {
   return event && new Date(event.time);
 }
 
-function seenChange(id, status) {
-  const before = seen.get(id);
-  if (before?.status !== status) {
-    seen.set(id, { status, time: before ? new Date() : null });
+function seenChange(group) {
+  const before = seen.get(group.id);
+  const state = stateOf(group);
+  if (before?.state !== state) {
+    const checkedAt = group.failing ? firstFailedCheck(group) : null;
+    seen.set(group.id, { state, time: checkedAt ?? (before ? new Date() : null) });
   }
-  return seen.get(id).time;
+  return seen.get(group.id).time;
+}
+
+/** When a failing check began to fail, or null if its history does not reach back that far. */
+function firstFailedCheck({ healthchecks }) {
+  const targets = healthchecks.flatMap((check) => check.targets);
+  const history = targets.find(({ state }) => state === "failing")?.history ?? [];
+  const passed = history.findLastIndex(({ result }) => result === "passed");
+  const first = passed < 0 ? undefined : history[passed + 1];
+  return first ? new Date(Date.now() - first.seconds_ago * 1000) : null;
 }

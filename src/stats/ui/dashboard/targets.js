@@ -64,17 +64,17 @@ export function targetView() {
       const lately = failed.of("failures", failures);
       setText(ports, which);
       setText(place, where);
-      setText(trouble, troubleOf(failures, lately, isAbsent));
+      setText(trouble, troubleOf(failures, lately, failed.coveredTime, isAbsent));
       setAttribute(trouble, "class", isAbsent || lately > 0 ? "trouble" : "note");
       show(trouble, isAbsent || failures > 0);
     },
   };
 }
 
-function troubleOf(failures, lately, isAbsent) {
+function troubleOf(failures, lately, period, isAbsent) {
   if (isAbsent) {
     return "no address";
   }
   const all = `${counted(failures, "failed connect")} since the start`;
-  return lately > 0 ? `${all}, ${count(lately)} lately` : all;
+  return lately > 0 ? `${all}, ${count(lately)} ${period}` : all;
 }

@@ -11,9 +11,21 @@ function followTheme() {
 dark.addEventListener("change", followTheme);
 followTheme();
 
+// Leave out any password in the page's address, because `fetch` refuses an address that has one.
+const root = new URL("../../", location.origin + location.pathname);
+
+// A web server may publish the pages below a path, which the paths in the document lack.
+function belowRoot(request) {
+  if (!request.loadSpec) {
+    const { pathname, search } = new URL(request.url, root);
+    request.url = root.href + pathname.slice(1) + search;
+  }
+  return request;
+}
+
 SwaggerUIBundle({
-  // Leave out any password in the page's address, because `fetch` refuses an address that has one.
-  url: new URL("../../spec/v1/", location.origin + location.pathname).href,
+  url: `${root.href}spec/v1/`,
+  requestInterceptor: belowRoot,
   dom_id: "#explorer",
   presets: [SwaggerUIBundle.presets.apis],
   layout: "BaseLayout",
