@@ -74,32 +74,26 @@ pub(crate) struct OpenSession {
 pub(crate) struct WorkerBusy;
 
 impl View {
-    /// Selects the sessions of the group with this id or name. If no configured group has the name,
-    /// selects the sessions that a removed group of that name has left behind.
+    /// Selects the sessions of the group with this id or name. A full name, as `tcpffee connections`
+    /// prints it, wins over a name without its service, even if the full name is a removed group's.
     ///
     /// # Errors
     /// There is no such group, or several configured groups have the name.
     pub(crate) fn select_group(&self, wanted: &str) -> Result<Selection, String> {
         let groups = &self.in_force().groups;
-        let error = match groups.find_stick_id(wanted) {
-            Ok(id) => return Ok(Selection::from(&Question::InGroup(id))),
-            Err(error) => error,
-        };
-        let has_name = |it: &Group| {
-            it.name.as_deref() == Some(wanted) || it.settings.full_name().as_deref() == Some(wanted)
-        };
-        if groups.iter().any(has_name) {
-            return Err(error);
+        let has_full_name = |it: &Group| it.settings.full_name().as_deref() == Some(wanted);
+        if wanted.parse::<u32>().is_err() && !groups.iter().any(has_full_name) {
+            let removed = Selection {
+                removed_group: Some(wanted.to_owned()),
+                ..Selection::default()
+            };
+            let count = self.count_sessions(&removed, false);
+            if count.map_err(|busy| busy.to_string())? > 0 {
+                return Ok(removed);
+            }
         }
-        let removed = Selection {
-            removed_group: Some(wanted.to_owned()),
-            ..Selection::default()
-        };
-        match self.count_sessions(&removed, false) {
-            Ok(0) => Err(error),
-            Ok(_) => Ok(removed),
-            Err(busy) => Err(busy.to_string()),
-        }
+        let id = groups.find_stick_id(wanted)?;
+        Ok(Selection::from(&Question::InGroup(id)))
     }
 
     /// Returns up to `limit` selected sessions, starting at the cursor `from`. Also returns the

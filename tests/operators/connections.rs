@@ -205,7 +205,7 @@ fn connections_of_a_removed_group_are_found_by_the_listed_name() {
 }
 
 #[test]
-fn a_configured_group_wins_over_a_removed_group_of_that_name() {
+fn the_listed_name_of_a_removed_group_wins_over_a_short_name() {
     let top_level =
         "expiration = '5m'\nports = 5280\ngroups.b.portmap = '$b'\ngroups.b.backup = true\n";
     let service = |name: &str, port: u16| {
@@ -218,9 +218,10 @@ fn a_configured_group_wins_over_a_removed_group_of_that_name() {
     let (_, of_configured) = scene.open(0, 5281, b"");
     let close = words("connections close --group a");
     expect(&scene.proxy.subcommand(&close), 0, &["1 connection closed"]);
-    assert_reset(&of_configured);
+    assert_reset(&of_removed);
+    client::exchange(&of_configured, b"still open").unwrap();
 
     scene.reload(&(with_web + &service("mail", 5282)));
     expect(&scene.proxy.subcommand(&close), 1, &["more than one group"]);
-    client::exchange(&of_removed, b"still open").unwrap();
+    client::exchange(&of_configured, b"still open").unwrap();
 }
