@@ -1,16 +1,18 @@
 //! The files in `packaging/examples`, with real programs on both sides.
 
 use std::fs;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;
 
 use super::distinct;
 use crate::outages::servers::{self, Place, Start, command};
+use crate::stats::metrics::monitoring::assert_alerts;
 use crate::support::host::Host;
 use crate::support::real::{self, User};
-use crate::support::{Proxy, Settings, cannot_run, eventually};
+use crate::support::{Proxy, Settings, cannot_run, eventually, http};
 
 const PROXY: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 1);
+const STATISTICS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 2340);
 const SERVERS: [Ipv4Addr; 2] = [Ipv4Addr::new(10, 0, 0, 11), Ipv4Addr::new(10, 0, 0, 12)];
 
 /// Runs an example on a host of its own, which has all addresses of 10.0.0.0/24.
@@ -26,6 +28,10 @@ fn run(file: &'static str, start: Start, clients: fn(&Proxy)) {
         let text = fs::read_to_string(folder.join(file)).unwrap();
         let proxy = Proxy::start(&Settings::of_file(&text).bind(&[PROXY.into()]));
         clients(&proxy);
+        // The Redis tests change the servers' roles, and one of them tests the alerts itself.
+        if file != "redis.toml" {
+            assert_alerts(STATISTICS, &[]);
+        }
     });
 }
 
@@ -68,6 +74,29 @@ fn redis_writes_follow_the_primary_and_reads_go_to_both() {
         output("redis-cli -h 10.0.0.11 REPLICAOF 10.0.0.12 6379");
         eventually("writes follow", || reached(6379) == "10.0.0.12");
         assert_eq!(output("redis-cli -h 10.0.0.1 SET colour blue"), "OK");
+    });
+}
+
+#[test]
+#[ignore = "needs root, redis-server and promtool"]
+fn a_redis_replica_raises_an_alert_only_if_it_is_dead_or_has_no_primary() {
+    run("redis.toml", servers::redis, |_| {
+        let expect = |count: usize, alerts: &[&str]| {
+            eventually("the checks fail", || {
+                let metrics = http::get(STATISTICS, "/metrics").text();
+                let lines = metrics
+                    .lines()
+                    .filter(|it| it.starts_with("tcpffee_check_failing{") && it.ends_with(" 1"));
+                lines.count() == count
+            });
+            assert_alerts(STATISTICS, alerts);
+        };
+        let out = ["TcpffeeGroupOut", "TcpffeeTargetFailing"];
+        expect(2, &[]);
+        output("redis-cli -h 10.0.0.12 SHUTDOWN NOSAVE");
+        expect(3, &out);
+        output("redis-cli -h 10.0.0.11 REPLICAOF 10.0.0.12 6379");
+        expect(5, &[out[0], out[1], "TcpffeeNoGroupUp", "TcpffeeUnhealthy"]);
     });
 }
 
