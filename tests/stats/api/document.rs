@@ -68,8 +68,7 @@ fn every_response_matches_its_schema_in_the_openapi_document() {
     // The document has all fields of the response.
     let overview = http::json(server, "/api/v1/");
     let schemas = &document["components"]["schemas"];
-    let mut documented = keys(&schemas["Overview"]["properties"]);
-    documented.extend(keys(&schemas["NodeOverview"]["allOf"][1]["properties"]));
+    let documented = keys(&schemas["Overview"]["properties"]);
     assert_eq!(keys(&overview), documented);
 }
 
