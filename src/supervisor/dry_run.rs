@@ -77,6 +77,11 @@ impl Supervisor {
         keep_only(&self.names, &old.config);
         let clients = self.count_clients(&old, &new);
         let mut warnings = clients.warnings();
+        warnings.extend(
+            old.groups
+                .iter()
+                .filter_map(|it| changing_address(it, &old, &new)),
+        );
         warnings.extend(unresolved.iter().map(|it| format!("{it} does not resolve")));
         warnings.extend(
             old.config
@@ -137,7 +142,7 @@ impl Supervisor {
     fn count_clients(&self, old: &Generation, new: &Generation) -> Clients {
         let serving = old.groups.iter().filter(|it| it.status().is_usable());
         let of_groups: HashMap<StickId, _> = serving
-            .map(|it| (it.stick_id, fate_of_group(it, new)))
+            .map(|it| (it.stick_id, fate_of_group(it, old, new)))
             .collect();
         let (table, now, started) = (self.mode.table_reader(), self.clock.now(), Instant::now());
         let (mut clients, mut next) = (Clients::default(), Some(Cursor::START));
@@ -167,7 +172,7 @@ impl Supervisor {
 
 /// Returns the effect that the `new` configuration would have on all clients of `group`, or `None`
 /// if the group as a whole is unaffected.
-fn fate_of_group(group: &Group, new: &Generation) -> Option<Fate> {
+fn fate_of_group(group: &Group, old: &Generation, new: &Generation) -> Option<Fate> {
     let before = &group.settings.service;
     let service = before.title();
     let refused = |why| (Effect::IsRefused, why);
@@ -183,7 +188,7 @@ fn fate_of_group(group: &Group, new: &Generation) -> Option<Fate> {
     if !is_still_reached(before, after) {
         return Some(refused(format!("{service} no longer listens where it did")));
     }
-    let fate = fate_in_service(group, after, new)?;
+    let fate = fate_in_service(group, after, old, new)?;
     let mut others = new.groups.of_service(before.id);
     if others.any(|it| it.status() == Status::Up && serves_any(it)) {
         return Some(fate);
@@ -221,7 +226,12 @@ fn changing_hash(service: &ServiceSettings, old: &Generation, new: &Generation) 
 
 /// Returns the effect of a reload on all clients of `group`, assuming that the group's service
 /// still exists (as `after`) and can take clients. Returns `None` if the group is unaffected.
-fn fate_in_service(group: &Group, after: &ServiceSettings, new: &Generation) -> Option<Fate> {
+fn fate_in_service(
+    group: &Group,
+    after: &ServiceSettings,
+    old: &Generation,
+    new: &Generation,
+) -> Option<Fate> {
     let (before, title, service) = (&group.settings.service, group.title(), after.title());
     if after.key != before.key || (before.sticky && !after.sticky) {
         return Some((
@@ -250,8 +260,31 @@ fn fate_in_service(group: &Group, after: &ServiceSettings, new: &Generation) -> 
             format!("{title} gets a target without an address"),
         ));
     }
-    has_other_server(group, successor)
+    (has_other_server(group, successor) && !is_readdressed(group, successor, old))
         .then(|| (Effect::Moves, format!("{title} gets another target")))
+}
+
+/// Returns whether a group's server only gets another address. That is assumed if the group keeps
+/// its name, unless the new address is that of another group's server.
+fn is_readdressed(group: &Group, successor: &Group, old: &Generation) -> bool {
+    let name = &group.settings.name;
+    let had_the_address = |other: &Group| {
+        let mut ports = successor.targets.firsts();
+        ports.any(|(port, _)| other.targets.get(port).is_some())
+            && !has_other_server(other, successor)
+    };
+    name.is_some()
+        && *name == successor.settings.name
+        && has_other_server(group, successor)
+        && !old.groups.of_service(group.service).any(had_the_address)
+}
+
+/// Returns a warning if a reload gives the group's server another address.
+fn changing_address(group: &Group, old: &Generation, new: &Generation) -> Option<String> {
+    let successor = new.groups.of_stick(group.stick_id)?;
+    is_readdressed(group, successor, old).then(|| {
+        format!("{} would get another address, and its sticks would follow; open connections stay at the old address", group.title())
+    })
 }
 
 fn has_other_server(before: &Group, after: &Group) -> bool {

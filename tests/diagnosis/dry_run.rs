@@ -236,3 +236,32 @@ fn a_port_that_is_added_to_a_check_gives_a_warning() {
         }
     }
 }
+
+#[test]
+fn a_named_group_keeps_its_clients_at_another_address() {
+    let file = |alder, birch| {
+        format!(
+            "expiration = 300\nports = 5280\ngroups.alder.portmap = '{alder}'\ngroups.birch.portmap = '{birch}'"
+        )
+    };
+    let mut scene = Scene::start(&file("$a", "$b"));
+    servers(&scene);
+    // These addresses belong to the other server, so its clients do change servers.
+    preview(&scene, &file("$b", "$a"), 0, &["; 6 of 6 clients"]);
+    preview(&scene, &file("$a", "$a"), 0, &["; 3 of 6 clients"]);
+    let readdressed = file("$a", "$c");
+    let denied = format!("{readdressed}\ndeny = '127.0.0.0/8'");
+    preview(&scene, &denied, 0, &["and 6 would be refused"]);
+    let parts = ["; 0 of 6 clients", "birch would get another address"];
+    preview(&scene, &readdressed, 0, &parts);
+
+    let groups = |scene: &Scene| {
+        let export = scene.command("sticks export");
+        let sticks = export.lines().filter_map(|it| it.rsplit_once(' '));
+        Vec::from_iter(sticks.map(|(key_and_group, _)| key_and_group.to_owned()))
+    };
+    let before = groups(&scene);
+    scene.reload(&readdressed);
+    servers(&scene);
+    assert_eq!(groups(&scene), before);
+}
