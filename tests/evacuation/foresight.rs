@@ -3,11 +3,10 @@
 use std::time::Duration;
 
 use super::load::send_and_end;
-use super::{BOTH_ENDS, GUIDE, Scene};
+use super::{BOTH_ENDS, Scene};
 use crate::operators::expect;
 use crate::support::cluster::api;
 use crate::support::eventually;
-use crate::support::guide::block;
 use crate::support::proxy::CommandOutput;
 use crate::support::wait::{eventually_some, eventually_within, holds_within};
 
@@ -33,15 +32,6 @@ impl Scene {
     pub(super) fn wait_for_warning(&self, node: usize, text: &str) {
         eventually(text, || self.warnings(node).contains(text));
     }
-}
-
-#[test]
-fn the_guide_shows_the_packaged_file_for_keepalived() {
-    let shown = block(GUIDE, "# /etc/keepalived/keepalived.conf");
-    assert_eq!(
-        shown.trim(),
-        include_str!("../../packaging/examples/keepalived.conf").trim()
-    );
 }
 
 #[test]

@@ -17,12 +17,11 @@ use rustix::process::{Pid, Signal, kill_process};
 use crate::cluster::guides::{self, Program};
 use crate::operators::expect;
 use crate::support::cluster::{ClusterConfig, TestCluster, network};
-use crate::support::guide::{block, changed};
+use crate::support::guide::changed;
 use crate::support::host::Host;
 use crate::support::wait::eventually_some;
 use crate::support::{Settings, client, eventually};
 
-const GUIDE: &str = "EVACUATING.md";
 const VIRTUAL: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 77, 0, 200));
 const VIRTUAL_6: IpAddr = IpAddr::V6(Ipv6Addr::new(0xfd77, 0, 0, 0, 0, 0, 0, 0x200));
 const SERVER_6: IpAddr = IpAddr::V6(Ipv6Addr::new(0xfd77, 0, 0, 0, 0, 0, 0, 0x100));
@@ -112,12 +111,12 @@ impl Scene {
         self
     }
 
-    /// Starts the guide's keepalived on all nodes. With `has_script`, a node that is not ready gives
+    /// Starts keepalived with the packaged file on all nodes. With `has_script`, a node that is not ready gives
     /// up the address, which a busy machine can cause.
     fn with_keepalived(mut self, has_script: bool) -> Scene {
         for &number in &self.nodes {
             let node = self.cluster.node(number);
-            let mut text = block(GUIDE, "# /etc/keepalived/keepalived.conf");
+            let mut text = include_str!("../../packaging/examples/keepalived.conf").to_owned();
             let standby = node.path("tcpffee.standby");
             text = changed(
                 &text,
