@@ -234,16 +234,29 @@ fn clients_keep_their_servers_on_a_new_machine() {
 #[test]
 #[ignore = "needs root"]
 fn the_log_records_the_server_of_a_client_that_never_moves() {
+    assert!(!log_after_recording("").contains("client=127.0.0.5"));
+}
+
+#[test]
+#[ignore = "needs root"]
+fn recording_the_clients_keeps_an_earlier_log_level() {
+    assert!(log_after_recording("RUST_LOG=info").contains("client=127.0.0.5"));
+}
+
+/// Records the clients as printed, with this line in `/etc/default/tcpffee`. Returns the log after
+/// one connection.
+fn log_after_recording(earlier: &str) -> String {
     let [record] = job("Record which server each client had");
     let [history] = job("Find a client's history");
     let site = Site::start(&example_file());
     let systemctl = "[ \"$*\" = 'restart tcpffee' ] && tcpffee stop";
     site.machine.stand_in("systemctl", systemctl);
-    site.run(record);
+    site.run(format!("echo {earlier} >/etc/default/tcpffee\n{record}"));
     site.start_unit();
     assert_eq!(site.server_of(5), "alder");
     eventually("the history shows the client's group", || {
         let text = site.machine.shell(&history).text;
         text.contains("127.0.0.5 gets group 0 (alder)")
     });
+    site.run("tcpffee stop || [ $? = 5 ]; cat /run/log")
 }

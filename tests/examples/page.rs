@@ -31,7 +31,6 @@ pub const ELSEWHERE: &[(&str, &str, &str)] = &[
         "location /lb/ {",
         "tests/browser/behind_nginx.rs",
     ),
-    (EVACUATING, "# /etc/keepalived/keepalived.conf", EVACUATION),
     (
         "docs/TRANSPARENT.md",
         "install -D -m 0644 /usr/share/doc/tcpffee/examples/transparent.conf",
@@ -90,8 +89,6 @@ pub const ELSEWHERE: &[(&str, &str, &str)] = &[
     ),
 ];
 
-const EVACUATING: &str = "docs/EVACUATING.md";
-const EVACUATION: &str = "tests/evacuation/mod.rs";
 const ROUTES: &str = "tests/proxy/transparent_routes.rs";
 const MIGRATING: &str = "docs/MIGRATING.md";
 const HAPROXY: &str = "tests/real/migrating/haproxy.rs";

@@ -95,8 +95,14 @@ fn clients_are_not_moved_off_the_last_server() {
 #[ignore = "needs root"]
 fn clients_that_wait_for_a_reboot_return_to_their_server() {
     let [_, let_clients_wait, bring_back] = reboot_commands();
-    let mut site = checked_site(&format!("{SERVICE}{OTHER_SERVERS}{BIRCH}"));
+    let file = |action| {
+        let service = SERVICE.replace("rise = 1", &format!("rise = 1, fall_action = '{action}'"));
+        format!("{service}{OTHER_SERVERS}{BIRCH}")
+    };
+    let mut site = checked_site(&file("Disabled"));
     let [at_birch, _others] = connect_clients(&site);
+    site.machine.configure(&file("Draining"));
+    site.run("tcpffee reload");
     let waiting = Vec::from_iter(at_birch.into_iter().map(|(last, _)| last));
     site.run(let_clients_wait);
     stop_birch(&mut site);
@@ -119,7 +125,7 @@ fn a_new_version_gets_a_twentieth_of_the_new_clients_and_no_known_one() {
     let file = format!("bind_addr = '127.0.0.1'\nports = 5280\nexpiration = 300\n{ALL_SERVERS}");
     let site = Site::start(&file);
     assert_eq!(site.load(30), [10, 10, 10, 0]);
-    site.machine.configure(&(file + &trial));
+    site.machine.configure(&format!("{file}{trial}"));
     site.run("tcpffee reload");
     assert_eq!(site.load(30), [10, 10, 10, 0]);
     let on_trial = Vec::from_iter((31..=150).filter(|&last| site.server_of(last) == "dogwood"));
@@ -129,6 +135,16 @@ fn a_new_version_gets_a_twentieth_of_the_new_clients_and_no_known_one() {
     site.run(end_trial);
     assert_eq!(client::drain(&stream).1, StreamEnd::Reset);
     assert_eq!(site.load(210)[3], 0);
+
+    // Without the trial's `balance` and weights, dogwood is a server like the others.
+    let lines = trial
+        .lines()
+        .filter(|it| !it.starts_with("balance") && !it.starts_with("weight"));
+    site.machine
+        .configure(&(file + &Vec::from_iter(lines).join("\n")));
+    site.run("tcpffee reload; tcpffee enable dogwood; tcpffee sticks rebalance");
+    let load = site.load(210);
+    assert!(load.iter().all(|it| (52..=53).contains(it)), "{load:?}");
 }
 
 #[test]
@@ -152,4 +168,21 @@ fn a_server_keeps_its_clients_at_a_new_address() {
     for (last, server) in before.into_iter().rev() {
         assert_eq!(site.server_of(last), server);
     }
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_client_that_only_sends_reaches_the_server_at_its_new_address() {
+    let [group, drain, bring_back] = job("Change a server's address");
+    let file = format!("{SERVICE}{group}");
+    let site = Site::start(&file);
+    let (_, stream) = site.connect(1);
+    site.run(drain);
+    // The old address sends no reset, as if its machine were gone.
+    let _moved = site.machine.server("moved", loopback(22), PORTS);
+    site.machine
+        .configure(&file.replace("127.0.0.12", "127.0.0.22"));
+    site.run(bring_back);
+    assert_eq!(client::drain(&stream).1, StreamEnd::Reset);
+    assert_eq!(site.server_of(1), "moved");
 }
