@@ -4,7 +4,8 @@
 use std::io::Read;
 use std::thread::{scope, sleep};
 
-use super::{PAUSE, Rig, SMALL, Transfer, Way, vanish};
+use super::{Leaving, PAUSE, Rig, SMALL, Transfer, Way, vanish};
+use crate::operators::expect;
 use crate::support::netns::in_new_namespace;
 use crate::support::{eventually, scaled};
 
@@ -43,9 +44,37 @@ fn a_stop_leaves_the_last_bytes_to_the_kernel() {
     in_new_namespace(|| {
         let mut rig = Rig::start(|it, _| it.set("shutdown_grace", 0.5));
         let waiting = transfers(&rig, SMALL);
-        rig.proxy.stop();
-        assert_eq!(rig.ends(2), ["shutdown"; 2]);
+        assert_eq!(rig.proxy.stop(), 0);
+        assert_eq!(rig.ends(2), ["client_finished", "target_finished"]);
         waiting.iter().for_each(Transfer::expect_whole);
+    });
+}
+
+#[test]
+#[ignore = "needs root"]
+fn drain_timeout_leaves_the_last_bytes_to_the_kernel() {
+    in_new_namespace(|| {
+        let rig = Rig::start(|it, _| it.group_set(0, "drain_timeout", 1));
+        let waiting = transfers(&rig, SMALL);
+        let cut = rig.transfer(Way::Download, SMALL, Leaving::ResetsWithoutFin);
+        expect(&rig.proxy.subcommand(&["drain", "0"]), 0, &[]);
+        let ends = ["client_finished", "drain_timeout", "target_finished"];
+        assert_eq!(rig.ends(3), ends);
+        waiting.iter().for_each(Transfer::expect_whole);
+        cut.expect_cut();
+    });
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_disabled_server_gets_no_more_bytes_but_its_last_ones_arrive() {
+    in_new_namespace(|| {
+        let rig = Rig::start(|it, _| it.group_set(0, "on_disabled", "reset"));
+        let [download, upload] = transfers(&rig, SMALL);
+        expect(&rig.proxy.subcommand(&["disable", "0"]), 0, &[]);
+        assert_eq!(rig.ends(2), ["client_finished", "group_disabled"]);
+        download.expect_whole();
+        upload.expect_cut();
     });
 }
 

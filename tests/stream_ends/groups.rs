@@ -1,7 +1,7 @@
 //! What a finished or cut stream means for its group while it waits for its receiver.
 
 use std::io::Read;
-use std::net::{SocketAddr, TcpListener};
+use std::net::{Shutdown, SocketAddr, TcpListener};
 use std::thread::{scope, sleep};
 use std::time::{Duration, Instant};
 
@@ -66,6 +66,46 @@ fn a_gone_client_releases_its_stick_and_a_gone_server_its_slot() {
             .iter()
             .chain(&downloads)
             .for_each(Transfer::expect_whole);
+    });
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_server_on_a_unix_socket_frees_its_slot_when_it_closes_but_not_when_it_only_finishes() {
+    in_new_namespace(|| {
+        let mut rig = Rig::start(|it, _| it.group_set(0, "max_connections", 10));
+        let [finished, mut client] = rig.connect(Way::UnixDownload);
+        finished.shutdown(Shutdown::Write).unwrap();
+        assert_eq!(client.read(&mut [0]).unwrap(), 0);
+        let waiting = rig.transfer(Way::UnixDownload, SMALL, Leaving::Closes);
+        eventually("one slot is free", || rig.metric("group_places_taken") == 1);
+        rig.proxy
+            .reload_ok(&rig.settings.clone().set("queue_timeout", 50));
+        greet(&client, &finished);
+        assert_eq!(rig.metric("group_places_taken"), 1);
+        waiting.expect_whole();
+    });
+}
+
+#[test]
+#[ignore = "takes long, needs root"]
+fn a_gone_clients_upload_waits_while_its_other_connection_is_active() {
+    in_new_namespace(|| {
+        let rig = Rig::start(|it, _| {
+            it.set("idle_timeout", 3)
+                .set("idle_timeout_scope", "client")
+        });
+        let [client, server] = rig.connect(Way::Upload);
+        let [waiting, _of_idle_client] = [0, 1].map(|client| {
+            let ends = rig.connect_as(client, Way::Upload);
+            Transfer::start(ends, LARGE, Leaving::ResetsAfterFin)
+        });
+        for _ in 0..25 {
+            greet(&client, &server);
+            sleep(PAUSE / 50);
+        }
+        assert_eq!(rig.ends(1), ["idle_timeout"]);
+        waiting.expect_whole();
     });
 }
 

@@ -46,6 +46,7 @@ impl<T: Transport> Session<T> {
     /// Releases the session's resources, and counts and logs its end. The sockets must be closed
     /// only afterwards, because a client may reconnect as soon as its socket closes.
     pub(super) fn close(&mut self, cx: &mut Context, end: End) {
+        let end = T::final_end(self, end);
         T::release(self, cx, end);
         self.uncount_client(cx);
         self.release_slot(cx);

@@ -163,6 +163,10 @@ pub trait Transport: Sized {
     }
     /// Returns how long the server has been silent, and what it has left unacknowledged.
     fn server_state(session: &Session<Self>, now: Millis) -> PeerState;
+    /// Returns the reason with which a session ends that is told to end with `end`.
+    fn final_end(_session: &Session<Self>, end: End) -> End {
+        end
+    }
     /// Releases the protocol-specific resources of a session that is ending.
     fn release(session: &mut Session<Self>, cx: &mut Context, end: End);
 }
@@ -551,11 +555,15 @@ impl<T: Transport> Session<T> {
         bytes_in + bytes_out > 0
     }
 
+    fn shares_activity(&self, cx: &Context) -> bool {
+        self.service_in_force(cx).config.idle_timeout_scope == IdleScope::Client
+    }
+
     /// Reports that this session was active at the time `at`, and returns the time from which
     /// `idle_timeout` runs. With `idle_timeout_scope = "client"`, that is the latest activity of
     /// any of the client's connections.
     fn share_activity(&self, cx: &Context, at: Millis) -> Millis {
-        if self.service_in_force(cx).config.idle_timeout_scope == IdleScope::Client
+        if self.shares_activity(cx)
             && let Some(assignment) = self.assignment
         {
             return cx.shared.sticks.share_activity(assignment.stick, at);

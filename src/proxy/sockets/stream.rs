@@ -192,6 +192,14 @@ impl Stream {
         self.is_reset && !self.has_fin
     }
 
+    /// Returns whether this is a Unix socket whose peer has closed it, and not only its sending side.
+    pub fn is_closed_unix_socket(&self) -> bool {
+        self.is_unix
+            && self.end_in_sight
+            && sys::pending_events(&self.socket, PollFlags::empty())
+                .is_ok_and(|it| it.contains(PollFlags::HUP))
+    }
+
     /// Returns whether this peer, which is gone, had closed normally and acknowledged everything,
     /// and only a probe has found it gone.
     pub fn has_left_quietly(&self) -> bool {

@@ -186,6 +186,8 @@ impl Session<Tcp> {
             Side::Target => self.release_slot(cx),
             // Keep the stick, because the client's bytes must never flow to two groups at once.
             Side::Client if self.needs_permit() => {}
+            // Keep the stick, because `idle_timeout` learns of the client's other connections from it.
+            Side::Client if self.config().idle_timeout.is_some() && self.shares_activity(cx) => {}
             Side::Client => {
                 self.claim = None;
                 self.release_stick(cx);

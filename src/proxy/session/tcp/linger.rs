@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use super::{Stage, Tcp};
 use crate::proxy::End;
-use crate::proxy::session::{Session, Side, State, Step};
+use crate::proxy::session::{Session, Side, State, Step, Transport};
 use crate::proxy::sockets::direction::Flow;
 use crate::proxy::worker::Context;
 
@@ -90,6 +90,17 @@ impl Session<Tcp> {
         cx.reactor
             .arm_by(self.id, cx.now + (waited / 4).clamp(POLL.0, POLL.1));
         Ok(())
+    }
+
+    /// Returns whether a session that is told to end with `end` may close normally instead, so that
+    /// the kernel delivers its last bytes.
+    pub(super) fn may_leave_rest_to_kernel(&self, end: End) -> bool {
+        match end {
+            End::Shutdown | End::DrainTimeout => self.is_lingering(),
+            // This server must get no more bytes, because its client may use another group by now.
+            End::GroupDisabled | End::Failback => self.is_lingering() && Tcp::has_server_left(self),
+            _ => false,
+        }
     }
 
     fn has_paused_too_long(&mut self, cx: &Context) -> bool {

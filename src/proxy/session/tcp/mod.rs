@@ -180,6 +180,10 @@ impl Session<Tcp> {
             // The server has closed this connection, so stop tying the client's next connections to
             // this server's address.
             self.claim = None;
+            // No keep-alive probe would ever find a server on a Unix socket gone.
+            if self.slot.is_some() && target.is_closed_unix_socket() {
+                self.release_slot(cx);
+            }
         }
         // Check a connect only on the target's own event or on the timer, because a failure
         // replaces the socket. If a client event replaced it, an event of the old socket in the
@@ -474,6 +478,7 @@ impl Transport for Tcp {
     fn has_server_left(session: &Session<Tcp>) -> bool {
         session.target.as_ref().is_some_and(|it| {
             it.is_reset
+                || it.is_closed_unix_socket()
                 || (session.transport.is_closed_both_ways() && it.unacknowledged_bytes() == 0)
         })
     }
@@ -484,10 +489,16 @@ impl Transport for Tcp {
         info.as_ref().map(PeerState::from).unwrap_or_default()
     }
 
+    fn final_end(session: &Session<Tcp>, end: End) -> End {
+        if session.may_leave_rest_to_kernel(end) {
+            session.normal_end()
+        } else {
+            end
+        }
+    }
+
     fn release(session: &mut Session<Tcp>, cx: &mut Context, end: End) {
-        // The kernel can still deliver the last bytes of a lingering connection after a stop.
-        let is_normal = matches!(end, End::ClientFinished | End::TargetFinished)
-            || (end == End::Shutdown && session.is_lingering());
+        let is_normal = matches!(end, End::ClientFinished | End::TargetFinished);
         // A lost peer may still be alive. It must get no FIN, because bytes for it were dropped.
         for stream in session.streams().filter(|it| !is_normal || it.is_lost) {
             reset_at_close(&stream.socket);
