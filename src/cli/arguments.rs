@@ -338,7 +338,7 @@ impl Arguments {
     }
 
     /// Returns the subcommand to execute, which is `run` if the command line has none.
-    pub(crate) fn chosen_task(&self) -> Task {
+    pub(crate) fn task(&self) -> Task {
         let run = || Task::Run(ConfigFile::default());
         self.task.clone().unwrap_or_else(run)
     }
@@ -353,7 +353,7 @@ impl Arguments {
     /// Copies the `FILE` argument of `run` and `check` into the `config` field. Returns an error
     /// message if options contradict each other.
     fn with_config_file(mut self) -> Result<Arguments, String> {
-        let task = self.chosen_task();
+        let task = self.task();
         if let (Some(_), Some(reason)) = (&self.config, task.why_config_is_unused()) {
             return Err(format!("--config cannot be used here: {reason}"));
         }
@@ -441,7 +441,7 @@ mod tests {
     #[test]
     fn run_is_the_default() {
         let arguments = parsed(&["tcpffee"]).unwrap();
-        assert_eq!(arguments.chosen_task(), Task::Run(ConfigFile::default()));
+        assert_eq!(arguments.task(), Task::Run(ConfigFile::default()));
     }
 
     #[test]

@@ -13,7 +13,7 @@ use crate::{cli, logging};
 /// Runs the `tcpffee` program with the arguments of this process.
 pub fn main() -> ExitCode {
     let arguments = Arguments::from_command_line();
-    let task = arguments.chosen_task();
+    let task = arguments.task();
     let state = arguments.state_dir();
     let send = |order: Order| cli::client::send(&state, order.into());
     match task {

@@ -9,7 +9,7 @@ use crate::cli::demo::{DemoError, DemoServers};
 use crate::cli::{self, Exit};
 use crate::cluster::{self, identity::NodeIdError};
 use crate::config::{
-    self, Checked, DefaultsWatch, Environment, Problems, StateDir, StateDirError, pid_link,
+    self, DefaultsWatch, Environment, Loaded, Problems, StateDir, StateDirError, pid_link,
 };
 use crate::control::MAX_PENDING_ORDERS;
 use crate::control::order::{Order, PendingOrder};
@@ -45,7 +45,7 @@ pub(super) fn run(
     }
     let OrderQueue { sender, receiver } = orders;
     drop(sender);
-    Ok(started?.map_or(0, |it| it.serve(receiver)).into())
+    Ok(started?.map_or(0, |it| it.run(receiver)).into())
 }
 
 /// Makes the log add this process's `--name` or `--state` to every command that it advises. Without
@@ -111,7 +111,7 @@ fn start_from_file(
             service_manager,
         )?
     };
-    Supervisor::launch(start, old)
+    Supervisor::start(start, old)
         .map(Some)
         .map_err(|error| Failure::from(error).with_all_unwritable(&environment, has_peers))
 }
@@ -163,9 +163,9 @@ pub(super) fn demo(service_manager: &ServiceManager) -> Result<ExitCode, Failure
         orders.sender,
         service_manager,
     )?;
-    let supervisor = Supervisor::launch(start, None)?;
+    let supervisor = Supervisor::start(start, None)?;
     cli::print(&demo.instructions());
-    Ok(supervisor.serve(orders.receiver).into())
+    Ok(supervisor.run(orders.receiver).into())
 }
 
 /// The queue that carries commands, such as reload and stop, to the supervisor.
@@ -187,7 +187,7 @@ impl OrderQueue {
 /// Logs the configuration's warnings, checks the paths and owners of the process's files, and
 /// returns the parameters for launching the supervisor.
 fn prepare(
-    loaded: Checked,
+    loaded: Loaded,
     environment: Environment,
     config_path: PathBuf,
     orders: Sender<PendingOrder>,

@@ -93,7 +93,7 @@ pub(super) fn group_handle(groups: &Groups, roles: &Roles, id: StickId) -> Strin
     // Do not show a group number that was derived from a name: such a number means nothing to an
     // operator, and the log does not have the name.
     let number = Some(roles.number_of(id)).filter(|it| !it.may_be_derived());
-    let own = groups.of_stick(id).map(|it| it.settings.handle());
+    let own = groups.by_stick_id(id).map(|it| it.settings.handle());
     own.or_else(|| history::handle_of(id))
         .or(number.map(|it| it.to_string()))
         .unwrap_or_else(|| format!("(see `{} status` on another node)", Program::ThisProcess))

@@ -22,7 +22,7 @@ impl Cluster {
         let identities = BTreeSet::from_iter(new.identified_groups().map(|it| Some(it.1)));
         let is_listed = |group: &Group| group.settings.discovered_ip().is_none();
         let is_foreign = |it: &&MemberGroup| {
-            new.groups.of_stick(it.id).is_none()
+            new.groups.by_stick_id(it.id).is_none()
                 && !identities.contains(&it.identity)
                 && !discovered.contains(&it.id)
         };
@@ -56,10 +56,10 @@ impl Cluster {
                     let handles = ids.iter().map(|&it| group_handle(groups, &log.roles, it));
                     parts.push(format!("{verb} group {}", listed(handles, MAX_NAMED)));
                 }
-                let known = ids.iter().filter_map(|&it| groups.of_stick(it));
+                let known = ids.iter().filter_map(|&it| groups.by_stick_id(it));
                 timed.extend(
                     known
-                        .filter(|it| it.drain_timeout.is_some())
+                        .filter(|it| it.settings.drain_timeout.is_some())
                         .map(|it| it.settings.handle()),
                 );
             }

@@ -8,8 +8,8 @@ use std::time::Duration;
 use tcpffee_raft::ids::NodeId;
 use tcpffee_raft::store::{self, StoreError};
 
-use super::identity::{LocalMacs, NodeIdError, find_own, node_id};
-use super::peers::{literal_address, peer_names};
+use super::identity::{LocalMacs, NodeIdError, node_id, own_peer};
+use super::peers::{literal_address, names_to_resolve};
 use super::raft_group::RaftGroup;
 use crate::config::{Environment, MacAddress, PeerSettings, ProcessSettings};
 use crate::net::resolve::{Resolver, Use};
@@ -58,7 +58,7 @@ pub(crate) fn own_id_by_host(
     {
         return Ok(Some(id));
     }
-    let (names, hosts) = (Resolver::new(Box::new(|_| ())), peer_names(config));
+    let (names, hosts) = (Resolver::new(Box::new(|_| ())), names_to_resolve(config));
     names.set_uses(hosts.iter().map(|it| (it.clone(), Use::Changing)).collect());
     let lookup = |host: &str| names.addresses_of(host);
     hosts.iter().for_each(|host| drop(lookup(host)));
@@ -103,7 +103,7 @@ pub(super) fn guess_by_host(
 pub(super) fn is_identified_by_host(config: &ProcessSettings, environment: &Environment) -> bool {
     let has_mac = |macs| {
         !matches!(
-            find_own(&config.peers, &macs),
+            own_peer(&config.peers, &macs),
             Err(NodeIdError::NoPeer { .. })
         )
     };

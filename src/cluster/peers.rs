@@ -81,7 +81,7 @@ impl NodeNames {
 }
 
 /// Returns the peers' hosts that need a DNS lookup, which excludes literal IP addresses.
-pub(crate) fn peer_names(config: &ProcessSettings) -> BTreeSet<String> {
+pub(crate) fn names_to_resolve(config: &ProcessSettings) -> BTreeSet<String> {
     let peers = config.peers.iter();
     let names = peers.filter(|peer| literal_address(&peer.host).is_none());
     names.map(|peer| peer.host.clone()).collect()

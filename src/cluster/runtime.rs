@@ -15,12 +15,12 @@ use super::sync::thread::SyncHandle;
 use crate::groups::Groups;
 use crate::health::votes::SharedVotes;
 use crate::proxy::{Completer, View};
+use crate::stick_table::Route;
 use crate::stick_table::Ticket;
 use crate::stick_table::question::Question;
 use crate::stick_table::replicated::Replica;
 use crate::stick_table::replicated::node::LogProgress;
 use crate::stick_table::replicated::node::runtime::Runtime;
-use crate::stick_table::route::Route;
 use crate::util::clock::{Clock, Millis};
 use crate::util::event_log::{EventKind, EventLog};
 use crate::util::locks::Lock;
@@ -78,7 +78,7 @@ impl NodeRuntime {
         self.has_started_cold.store(!is_upgrade, Ordering::Release);
         let mut early = self.early.locked();
         for (ticket, route) in early.drain(..) {
-            completer.deliver(ticket, route);
+            completer.complete(ticket, route);
         }
         // Ignore the result: a process attaches only one proxy, so `set` cannot fail.
         let _ = self.proxy.set((completer, view));
@@ -102,19 +102,19 @@ impl Runtime for Arc<NodeRuntime> {
 
     fn complete(&self, ticket: Ticket, route: Route) {
         if let Some((completer, _)) = self.proxy.get() {
-            return completer.deliver(ticket, route);
+            return completer.complete(ticket, route);
         }
         let mut early = self.early.locked();
         // The proxy may have been attached while this thread waited for the lock.
         match self.proxy.get() {
-            Some((completer, _)) => completer.deliver(ticket, route),
+            Some((completer, _)) => completer.complete(ticket, route),
             None => early.push((ticket, route)),
         }
     }
 
     fn with_groups(&self, look: &mut dyn FnMut(&Groups)) {
         if let Some((_, view)) = self.proxy.get() {
-            look(&view.in_force().groups);
+            look(&view.generation().groups);
         }
     }
 

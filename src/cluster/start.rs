@@ -1,5 +1,5 @@
-//! Starts a node of a cluster in two steps: [`PreparedCluster::prepare`], then
-//! [`PreparedCluster::join`]. The first step opens neither Raft's logs nor its ports, because the
+//! Starts a node of a cluster in two steps: [`PreparedCluster::new`], then
+//! [`PreparedCluster::start`]. The first step opens neither Raft's logs nor its ports, because the
 //! old process of an upgrade still uses them.
 
 use std::path::PathBuf;
@@ -14,7 +14,7 @@ use tcpffee_raft::wire::secrets::Secrets;
 use tcpffee_raft::{driver, store};
 
 use super::events::EventRecorder;
-use super::identity::{LocalMacs, NodeIdError, find_own, node_id};
+use super::identity::{LocalMacs, NodeIdError, node_id, own_peer};
 use super::notes::Notes;
 use super::own_table::{self, OwnTable};
 use super::peers::{NodeNames, PeerAddresses};
@@ -89,7 +89,7 @@ fn identify(
     environment: &Environment,
 ) -> Result<(LocalMacs, NodeId), NodeIdError> {
     let macs = LocalMacs::find(environment.own_id())?;
-    let own = node_id(find_own(&config.peers, &macs)?.mac_address);
+    let own = node_id(own_peer(&config.peers, &macs)?.mac_address);
     Ok((macs, own))
 }
 
@@ -166,7 +166,7 @@ impl PreparedCluster {
     ///
     /// # Errors
     /// One of the checks fails, or the system supplies no random number.
-    pub(crate) fn prepare(parts: &NodeParts<'_>) -> Result<PreparedCluster, StartError> {
+    pub(crate) fn new(parts: &NodeParts<'_>) -> Result<PreparedCluster, StartError> {
         let config = parts.config;
         let (macs, own) = identify(config, parts.environment)?;
         let secrets = raft_group::secrets(config)?;
@@ -180,7 +180,7 @@ impl PreparedCluster {
             Arc::clone(&sync),
         );
         let runtime = Arc::new(runtime);
-        let node = Node::with_runtime(
+        let node = Node::new(
             Identity { node: own, boot },
             replica,
             Arc::clone(&parts.registry),
@@ -240,11 +240,11 @@ impl PreparedCluster {
     }
 
     /// Starts both Raft groups. This node then joins or forms the cluster in the background. Client
-    /// connections wait until [`Cluster::serve_proxy`] is called.
+    /// connections wait until [`Cluster::attach_proxy`] is called.
     ///
     /// # Errors
     /// The fallback stick table or a Raft group cannot start. Nothing is left running.
-    pub(crate) fn join(self, parts: NodeParts<'_>) -> Result<Cluster, StartError> {
+    pub(crate) fn start(self, parts: NodeParts<'_>) -> Result<Cluster, StartError> {
         let PreparedCluster {
             own,
             macs,
@@ -293,7 +293,7 @@ impl PreparedCluster {
             // standalone is outdated.
             raft_group::set_standalone_table_aside(&parts.standalone_path);
         }
-        let health_votes = SharedVotes::in_phase(own, node.shared_phase());
+        let health_votes = SharedVotes::new(own, node.shared_phase());
         let shared_votes = health_votes.clone();
         let make_machine: MakeMachine = Box::new(move || health_machine(&shared_votes));
         let lease = raft_group::lease(RaftGroup::HealthChecks, config);

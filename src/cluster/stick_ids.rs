@@ -38,7 +38,7 @@ pub(super) fn known_groups(log: &LogView, own: NodeId) -> Option<KnownGroups> {
 /// Returns the number under which operators know the group `id`. The number comes from this node's
 /// configuration file, or from another node's file if this node lacks the group.
 pub(crate) fn shown_number(groups: &Groups, roles: &Roles, id: StickId) -> GroupId {
-    let own = groups.of_stick(id);
+    let own = groups.by_stick_id(id);
     own.map_or_else(|| roles.number_of(id), |group| group.id)
 }
 

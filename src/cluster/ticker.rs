@@ -25,7 +25,7 @@ pub(super) fn run(
     let (mut busy_at, mut seen) = (Instant::now(), (0, 0));
     while !is_stopping.load(Ordering::Acquire) {
         watched.alive();
-        let (has_rung, groups) = (bell.take(), (view.in_force().number, status_version()));
+        let (has_rung, groups) = (bell.take(), (view.generation().number, status_version()));
         node.tick(&mut state);
         let rest = node.time_to_next_duty(&state);
         if std::mem::replace(&mut seen, groups) != groups || has_rung || rest.is_none() {

@@ -27,7 +27,7 @@ const ALL_SYNTAX_ERRORS_BYTES: usize = 256 << 10;
 
 /// A configuration that has passed validation, with its warnings.
 #[derive(Clone, Debug)]
-pub(crate) struct Checked {
+pub(crate) struct Loaded {
     pub config: ProcessSettings,
     /// Warnings about the configuration file and the environment variables.
     pub warnings: Vec<Problem>,
@@ -38,13 +38,13 @@ pub(crate) struct Checked {
 /// # Errors
 /// Fails if the file cannot be read, is larger than [`MAX_FILE_BYTES`], or is neither UTF-8 nor
 /// UTF-16 with a byte-order mark. Also fails for the same reasons as [`read_text`].
-pub(crate) fn read_file(path: &Path, env: &Environment) -> Result<Checked, Problems> {
+pub(crate) fn read_file(path: &Path, env: &Environment) -> Result<Loaded, Problems> {
     read_draft(&file_text(path)?, path, env)
 }
 
 /// Works like [`read_file`], but only warns if a health check's program cannot be run. The
 /// program's file system may be mounted later, and clients can be served without the check.
-pub(crate) fn read_at_start(path: &Path, env: &Environment) -> Result<Checked, Problems> {
+pub(crate) fn read_at_start(path: &Path, env: &Environment) -> Result<Loaded, Problems> {
     let (text, outgoing) = (file_text(path)?, OutgoingPorts::of_this_host());
     load_with(&text, path, env, outgoing.as_ref(), Severity::Warning)
 }
@@ -56,7 +56,7 @@ pub(crate) fn file_text(path: &Path) -> Result<String, Problems> {
 
 /// Validates a configuration like [`read_file`], but takes the file's text instead of reading
 /// `path`.
-pub(crate) fn read_draft(text: &str, path: &Path, env: &Environment) -> Result<Checked, Problems> {
+pub(crate) fn read_draft(text: &str, path: &Path, env: &Environment) -> Result<Loaded, Problems> {
     let outgoing = OutgoingPorts::of_this_host();
     load_with(text, path, env, outgoing.as_ref(), Severity::Error)
 }
@@ -116,7 +116,7 @@ pub(super) fn too_large(max_bytes: u64) -> String {
 ///
 /// # Errors
 /// Returns all errors and warnings if the text has at least one error.
-pub(crate) fn read_text(text: &str, file: &Path, env: &Environment) -> Result<Checked, Problems> {
+pub(crate) fn read_text(text: &str, file: &Path, env: &Environment) -> Result<Loaded, Problems> {
     load_with(text, file, env, None, Severity::Error)
 }
 
@@ -128,7 +128,7 @@ pub(super) fn load_with(
     env: &Environment,
     outgoing: Option<&OutgoingPorts>,
     unusable_program: Severity,
-) -> Result<Checked, Problems> {
+) -> Result<Loaded, Problems> {
     if text.len() as u64 > MAX_FILE_BYTES {
         return Err(Problem::of_file(file, too_large(MAX_FILE_BYTES)).into());
     }
@@ -154,7 +154,7 @@ pub(super) fn load_with(
     let mut warnings = env.warnings.clone();
     warnings.extend(report.finish()?);
     let config = config.expect("without errors there is a configuration");
-    Ok(Checked { config, warnings })
+    Ok(Loaded { config, warnings })
 }
 
 /// Parses a configuration for a test. Panics if the text has errors.

@@ -157,7 +157,7 @@ impl ControlSocket {
 
     /// Sets the source of the responses to read-only commands, which fail until this is called.
     /// Only the first call has an effect.
-    pub(crate) fn answer_from(&self, source: Arc<dyn StatusSource>) {
+    pub(crate) fn set_status_source(&self, source: Arc<dyn StatusSource>) {
         let _ = self.server.status_source.set(source);
     }
 

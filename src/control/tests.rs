@@ -437,7 +437,11 @@ impl StatusSource for Fake {
 #[test]
 fn an_abandoned_command_delays_nobody_while_the_supervisor_is_busy() {
     let (running, orders) = Running::start();
-    running.socket.as_ref().unwrap().answer_from(Arc::new(Fake));
+    running
+        .socket
+        .as_ref()
+        .unwrap()
+        .set_status_source(Arc::new(Fake));
     for _ in 0..4 {
         let stream = running.connect();
         (&stream).write_all(b"{\"command\":\"reload\"}\n").unwrap();
@@ -460,7 +464,11 @@ fn status_is_answered_while_the_supervisor_is_busy() {
         "{}",
         response.text
     );
-    running.socket.as_ref().unwrap().answer_from(Arc::new(Fake));
+    running
+        .socket
+        .as_ref()
+        .unwrap()
+        .set_status_source(Arc::new(Fake));
     let mut groups = Vec::new();
     let paths = [running.pid_path.clone()];
     let outcome = request(&paths, Command::Status, &mut |line| {

@@ -95,7 +95,7 @@ impl Shared {
             is_thorough,
         };
         let ask = |peer: &Peer| {
-            let mut link = cluster::notes::connect(peer.address, &self.proxy.in_force().config)?;
+            let mut link = cluster::notes::connect(peer.address, &self.proxy.generation().config)?;
             link.send(&question)?;
             match link.answer(ANSWER_TIMEOUT) {
                 Ok(FromOther::Condition(condition)) => Ok(condition),
@@ -212,7 +212,7 @@ impl Forecast {
                 .filter(|(_, it)| it.as_ref().is_err_and(is_unreachable))
                 .map(|(peer, _)| &*peer.host),
         );
-        let then = match shared.proxy.in_force().config.no_quorum {
+        let then = match shared.proxy.generation().config.no_quorum {
             // No warning: a pair of nodes is designed to run on with one node.
             NoQuorum::Assign if members == 2 => return None,
             NoQuorum::Assign => "each node then serves alone",

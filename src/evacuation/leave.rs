@@ -162,7 +162,7 @@ impl<'a> Leaving<'a> {
         if shared.standby.is_on() {
             return Err("this node stands aside for another move".to_owned());
         }
-        let secrets = cluster::secrets(&proxy.in_force().config);
+        let secrets = cluster::secrets(&proxy.generation().config);
         if !shared.await_steady_table(LEADER_TIMEOUT) {
             return Err("no leader of the cluster answers".to_owned());
         }
@@ -217,7 +217,7 @@ impl<'a> Leaving<'a> {
         if let Some(cluster) = &self.shared.cluster {
             cluster
                 .notes
-                .send_sticks(peer.address, &self.proxy.in_force().config)?;
+                .send_sticks(peer.address, &self.proxy.generation().config)?;
         }
         let sessions = self.proxy.foresee_departure(&self.moving)?.moving();
         let mut link = Link::connect(peer.address, &self.secrets, &self.shared.addresses)?;

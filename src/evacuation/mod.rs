@@ -242,7 +242,7 @@ impl Evacuation {
         recovery: Arc<Recovery>,
         is_upgrade: bool,
     ) -> Evacuation {
-        let config = &proxy.in_force().config;
+        let config = &proxy.generation().config;
         let addresses = config.movable_addresses.clone();
         if !addresses.is_empty() {
             if let Err(error) = check_rights() {
@@ -317,7 +317,7 @@ impl Shared {
     }
 
     fn peers(&self) -> Vec<Peer> {
-        let config = &self.proxy.in_force().config;
+        let config = &self.proxy.generation().config;
         let others = self.cluster.iter().flat_map(|it| it.other_nodes(config));
         others
             .map(|(peer, address)| Peer {
@@ -349,7 +349,7 @@ impl Shared {
     }
 
     fn offer(&self, id: u64, addresses: &[IpAddr], sessions: usize) -> Offer {
-        let config = &self.proxy.in_force().config;
+        let config = &self.proxy.generation().config;
         let listeners = |protocol| {
             let ports = config.all_ports(protocol).into_iter();
             let all =

@@ -56,7 +56,7 @@ pub(super) fn handler(shared: Weak<Shared>) -> SideStreamHandler {
     let links = Arc::new(());
     Box::new(move |socket, secrets| {
         let has_room = |it: &Arc<Shared>| {
-            Arc::strong_count(&links) <= MAX_LINKS + it.proxy.in_force().config.peers.len()
+            Arc::strong_count(&links) <= MAX_LINKS + it.proxy.generation().config.peers.len()
         };
         let (Some(shared), counted) = (shared.upgrade().filter(has_room), Arc::clone(&links))
         else {
@@ -244,7 +244,7 @@ impl Shared {
     /// Checks that this node could serve the offered connections. The error text is shown on the
     /// leaving node, so "it" in the text is this node.
     pub(super) fn check(&self, offer: &Offer) -> Result<(), String> {
-        let config = &self.proxy.in_force().config;
+        let config = &self.proxy.generation().config;
         if self.is_witness {
             return Err("it is a witness".to_owned());
         }

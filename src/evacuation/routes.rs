@@ -49,7 +49,7 @@ enum Answer {
 /// Returns the servers of all services that listen on one of the `held` virtual IPs. Servers on
 /// this machine are left out.
 fn servers(shared: &Shared, held: &[IpAddr]) -> BTreeMap<IpAddr, Server> {
-    let (generation, mut servers) = (shared.proxy.in_force(), BTreeMap::new());
+    let (generation, mut servers) = (shared.proxy.generation(), BTreeMap::new());
     let groups = generation.groups.iter();
     for group in groups.filter(|it| held.iter().any(|&ip| it.settings.service.covers(ip))) {
         let server = |address, fails_clients| Server {

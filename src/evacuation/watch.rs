@@ -124,7 +124,7 @@ impl Evacuation {
             let _ = watch.wake.try_send(());
         }
         watch.lost_at.retain(|ip, _| !held.contains(ip));
-        let reset_after = proxy.in_force().config.reset_lost_after.0;
+        let reset_after = proxy.generation().config.reset_lost_after.0;
         let patience = reset_after.unwrap_or(Duration::MAX).max(RETURNS_WITHIN);
         for ip in watch.elsewhere.try_recv().unwrap_or_default() {
             if watch

@@ -10,7 +10,7 @@ use super::{
     StickId, Target, Targets, override_reason,
 };
 use crate::config::addresses::plain_name;
-use crate::config::{BackupRank, GroupId, GroupSettings, OnDisabled, ServiceId, TargetAddr};
+use crate::config::{BackupRank, GroupId, GroupSettings, ServiceId, TargetAddr};
 use crate::net::address::Port;
 use crate::util::clock::Millis;
 
@@ -24,28 +24,6 @@ pub(crate) const PARTS: u64 = 1024;
 pub struct Group {
     /// The group's id: the `N` of `[groups.N]`, or a hash if the file gives the group no number.
     pub id: GroupId,
-    /// The group's name, if it has a name.
-    pub name: Option<String>,
-    /// The configured weight for new clients, at least 1. Use [`Group::share`] for the weight in
-    /// force, which a cluster may override.
-    pub weight: u32,
-    /// Whether the group is configured as a backup, which takes new clients only if no main group
-    /// is left. Use [`Group::is_backup`] for the value in force, which a cluster may override.
-    pub backup: bool,
-    /// The time over which the group's share of new clients rises to its full weight after the
-    /// group becomes Up.
-    pub slow_start: Option<Duration>,
-    /// What happens to open connections when the group becomes Disabled.
-    pub on_disabled: OnDisabled,
-    /// How long connections may stay open while the group is Draining.
-    pub drain_timeout: Option<Duration>,
-    /// How long the group's UDP sessions may be idle. With `None`, the service's `udp_timeout`
-    /// applies.
-    pub udp_timeout: Option<Duration>,
-    /// The maximum number of simultaneous connections to the group, or `None` for no limit.
-    pub max_connections: Option<u64>,
-    /// Whether connections to the group's server use the client's address as their source address.
-    pub transparent: bool,
     /// The group's counts and other state that outlive a reload.
     pub counters: Arc<GroupCounters>,
     /// The status that the health checks give the group.
@@ -55,7 +33,8 @@ pub struct Group {
     pub status_override: Arc<StatusOverride>,
     /// The group's id in the stick table. It stays the same when the group is renumbered.
     pub(crate) stick_id: StickId,
-    /// All of the group's settings from the configuration file.
+    /// The group's settings in this node's file. A cluster may override two of them, so use
+    /// [`Group::share`] for the weight in force, and [`Group::is_backup`].
     pub(crate) settings: Arc<GroupSettings>,
     /// The id of the group's service, copied from `settings`.
     pub(crate) service: ServiceId,
@@ -65,7 +44,7 @@ pub struct Group {
 
 impl Group {
     /// Builds a group from its settings, its targets, and the state that outlives reloads.
-    pub(crate) fn configured_by(
+    pub(crate) fn new(
         config: &Arc<GroupSettings>,
         targets: Arc<Targets>,
         counters: Arc<GroupCounters>,
@@ -75,15 +54,6 @@ impl Group {
         Group {
             id: config.id,
             stick_id: counters.stick_id.unwrap_or(StickId::same_as(config.id)),
-            name: config.name.clone(),
-            weight: config.weight,
-            backup: config.backup.is_backup(),
-            slow_start: config.slow_start,
-            on_disabled: config.on_disabled,
-            drain_timeout: config.drain_timeout,
-            udp_timeout: config.udp_timeout,
-            max_connections: config.max_connections,
-            transparent: config.transparent,
             status_override: Arc::new(counters.saved_status.get().into()),
             counters,
             health,
@@ -144,14 +114,14 @@ impl Group {
     /// else the configured weight.
     pub fn share(&self) -> u32 {
         let agreed = self.counters.cluster_weight();
-        agreed.map_or(self.weight, |(weight, _)| weight)
+        agreed.map_or(self.settings.weight, |(weight, _)| weight)
     }
 
     /// Returns the group's weight at the time `now`, multiplied by `PARTS` (1024). During a slow
     /// start the result is reduced, but not below a hundredth of the full value.
     pub fn parts(&self, now: Millis) -> u64 {
         let whole = u64::from(self.share()) * PARTS;
-        let Some((left, rising)) = self.slow_start_left(now).zip(self.slow_start) else {
+        let Some((left, rising)) = self.slow_start_left(now).zip(self.settings.slow_start) else {
             return whole;
         };
         let (left, over) = (left.as_millis(), rising.as_millis().max(1));
@@ -161,13 +131,13 @@ impl Group {
 
     /// Returns whether the group is in its slow start, or has not caught up with the other groups since.
     pub(crate) fn is_catching_up(&self) -> bool {
-        self.slow_start.is_some() && self.counters.up_since().is_some()
+        self.settings.slow_start.is_some() && self.counters.up_since().is_some()
     }
 
     /// Returns the time left in the group's slow start, or `None` if the group has its full weight.
     pub fn slow_start_left(&self, now: Millis) -> Option<Duration> {
         let since = self.counters.up_since()?;
-        let left = self.slow_start?.checked_sub(now.since(since))?;
+        let left = self.settings.slow_start?.checked_sub(now.since(since))?;
         (!left.is_zero()).then_some(left)
     }
 
@@ -175,7 +145,7 @@ impl Group {
     /// left. The value that the cluster has agreed on overrides the configured value.
     pub fn is_backup(&self) -> bool {
         let agreed = self.counters.cluster_weight();
-        agreed.map_or(self.backup, |(_, backup)| backup)
+        agreed.map_or(self.settings.backup.is_backup(), |(_, backup)| backup)
     }
 
     /// Returns the group's `backup` number: 0 for a main group, and otherwise its rank among the
@@ -184,7 +154,10 @@ impl Group {
     pub(crate) fn backup_rank(&self) -> BackupRank {
         match self.counters.cluster_weight() {
             Some((_, is_backup)) => self.counters.cluster_backup_rank().with_backup(is_backup),
-            None => self.settings.backup.with_backup(self.backup),
+            None => self
+                .settings
+                .backup
+                .with_backup(self.settings.backup.is_backup()),
         }
     }
 

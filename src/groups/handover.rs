@@ -42,7 +42,7 @@ impl Groups {
     /// Applies the state received from the old process to the groups that are still configured.
     pub fn take_over(&self, groups: &[HandedGroup]) {
         for handed in groups {
-            if let Some(group) = self.of_stick(handed.stick_id) {
+            if let Some(group) = self.by_stick_id(handed.stick_id) {
                 group.take_over(handed);
             }
         }

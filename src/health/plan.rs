@@ -76,7 +76,7 @@ impl Plan {
     /// the groups for which that id differs from the configured id. After a reload or restart, the
     /// previous state of a check is found by this id.
     #[must_use]
-    pub(crate) fn with_standalone_ids(mut self, stick_ids: &HashMap<GroupId, StickId>) -> Plan {
+    pub(crate) fn with_stick_ids(mut self, stick_ids: &HashMap<GroupId, StickId>) -> Plan {
         for (id, group) in &mut self.groups {
             group.stick_id = stick_ids.get(id).copied().unwrap_or(StickId::same_as(*id));
         }

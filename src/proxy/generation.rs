@@ -80,7 +80,7 @@ impl Generation {
                     ));
                 }
             }
-            Group::configured_by(
+            Group::new(
                 group,
                 registry.targets_of(group.id, ranges),
                 registry.of_configured(group.id),
@@ -169,9 +169,7 @@ impl Generation {
     /// returns the ports as text (`21, udp/53` or `5432 of service db`) and the number of ports.
     pub fn unserved(&self) -> Vec<(String, usize)> {
         let of_service = |service: &Arc<ServiceSettings>| {
-            let ports = self
-                .groups
-                .unserved_in(service.id, Port::of_service(service));
+            let ports = self.groups.unserved(service.id, Port::of_service(service));
             let count = ports.len();
             (count > 0).then(|| (Port::show(ports) + &service.suffix(), count))
         };
@@ -199,7 +197,7 @@ impl Generation {
             let mut addresses = group.targets.firsts().flat_map(|(_, it)| it.addresses());
             let has_no_source = |address: &&SocketAddr| service.sources.leave_out(**address);
             if let Some(address) = addresses.find(has_no_source)
-                && !group.transparent
+                && !group.settings.transparent
             {
                 let path = path();
                 warnings.push(format!(
@@ -233,7 +231,10 @@ fn unusable_targets(service: &Service, group: &Group) -> impl Iterator<Item = St
                 "which is a listener of this proxy itself; it is never connected to",
                 hint,
             ))
-        } else if group.transparent && !addresses.is_empty() && addresses.iter().all(is_unseen) {
+        } else if group.settings.transparent
+            && !addresses.is_empty()
+            && addresses.iter().all(is_unseen)
+        {
             Some((
                 "which sees no client's address (transparent): no listener is of its IP family, and clients are reset",
                 "",

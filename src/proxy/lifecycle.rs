@@ -20,7 +20,7 @@ use mio::Poll;
 use crate::config::{GroupId, KeyType, ProcessSettings, Protocol, ServiceSettings};
 use crate::groups::{GroupRegistry, TargetState};
 use crate::net::bind_source::{BindSourceError, SourceAddresses};
-use crate::stick_table::route::{Route, StickTable};
+use crate::stick_table::{Route, StickTable};
 use crate::stick_table::{Sticks, Ticket};
 use crate::util::clock::Clock;
 use crate::util::event_log::EventLog;
@@ -147,7 +147,7 @@ pub struct Completer {
 impl Completer {
     /// Sends a routing result to the worker of the connection that `ticket` identifies. Never
     /// blocks.
-    pub(crate) fn deliver(&self, ticket: Ticket, route: Route) {
+    pub(crate) fn complete(&self, ticket: Ticket, route: Route) {
         if let Some(worker) = self.shared.workers.get(ticket.worker as usize) {
             worker.send(Message::Route(ticket, route));
         }
@@ -160,7 +160,7 @@ impl Proxy {
     ///
     /// # Errors
     /// Fails if the configuration cannot be applied. The workers are stopped again in that case.
-    pub(crate) fn open(
+    pub(crate) fn start(
         config: ProcessSettings,
         parts: ProxyParts,
         health: Health<'_>,
@@ -235,7 +235,7 @@ impl Proxy {
             .map_err(ApplyError::from)
             .and_then(|()| {
                 proxy.inherit(parts.inherited);
-                proxy.apply(config, health, lookup)
+                proxy.reload(config, health, lookup)
             });
         if let Err(error) = started {
             proxy.quit();
@@ -268,14 +268,14 @@ impl Proxy {
     ///
     /// # Errors
     /// Fails if the configuration cannot be applied. The current configuration then stays in force.
-    pub(crate) fn apply(
+    pub(crate) fn reload(
         &mut self,
         config: ProcessSettings,
         health: Health<'_>,
         lookup: Lookup<'_>,
     ) -> Result<(), ApplyError> {
         let budget = self.check_limits(&config, health.descriptors)?;
-        let (old, workers) = (self.in_force(), self.shared.workers.len());
+        let (old, workers) = (self.generation(), self.shared.workers.len());
         let after = config.listeners(Protocol::Tcp);
         let udp_ports = self.udp_ports.open(&config, workers)?;
         let opening = missing_in(&after, &self.listening);
@@ -314,7 +314,7 @@ impl Proxy {
         Ok(())
     }
 
-    /// Checks whether [`Proxy::apply`] would succeed. New ports are bound briefly, but accept no
+    /// Checks whether [`Proxy::reload`] would succeed. New ports are bound briefly, but accept no
     /// client. `checks` is the number of descriptors that the health checks need.
     pub(crate) fn try_config(
         &self,
@@ -336,7 +336,7 @@ impl Proxy {
         checks: usize,
     ) -> Result<DescriptorBudget, ApplyError> {
         transparent::check(config)?;
-        let old = self.in_force();
+        let old = self.generation();
         let is_start = old.number == 0;
         for (key, protocol) in [("ports", Protocol::Tcp), ("udp_ports", Protocol::Udp)] {
             let [ports, before] =
@@ -374,7 +374,7 @@ impl Proxy {
     /// Applies the current configuration again, with the addresses that its host names now resolve
     /// to.
     pub fn refresh_targets(&mut self, lookup: Lookup<'_>) {
-        let old = self.in_force();
+        let old = self.generation();
         let generation = old.rebuilt(
             old.number + 1,
             old.config.clone(),
@@ -392,7 +392,7 @@ impl Proxy {
         health: HealthOf<'_>,
         lookup: Lookup<'_>,
     ) {
-        let (old, registry) = (self.in_force(), &self.shared.registry);
+        let (old, registry) = (self.generation(), &self.shared.registry);
         let mut generation = Generation::new(old.number + 1, config, registry, health, lookup);
         generation.groups.keep_overrides_of(&old.groups);
         self.publish(&old, generation);
@@ -402,7 +402,7 @@ impl Proxy {
     /// it.
     fn publish(&self, old: &Generation, generation: Generation) {
         let registry = &self.shared.registry;
-        registry.end_draining(|id| generation.groups.of_stick(id).is_none());
+        registry.end_draining(|id| generation.groups.by_stick_id(id).is_none());
         let known = old.warnings();
         let warnings = generation.warnings();
         for warning in warnings.iter().filter(|warning| !known.contains(warning)) {
@@ -508,7 +508,7 @@ impl Proxy {
     pub fn stop_accepting(&self) {
         self.announce_stop();
         self.shared.is_accepting.store(false, Ordering::Relaxed);
-        self.close_listeners(&self.in_force().config.listen_addresses(Protocol::Tcp));
+        self.close_listeners(&self.generation().config.listen_addresses(Protocol::Tcp));
         self.set_udp_ports(Vec::new());
     }
 
@@ -541,7 +541,7 @@ impl Proxy {
     }
 
     /// Returns the current configuration with its groups.
-    pub(crate) fn in_force(&self) -> Arc<Generation> {
+    pub(crate) fn generation(&self) -> Arc<Generation> {
         self.shared.generation.load_full()
     }
 

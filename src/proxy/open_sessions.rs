@@ -80,7 +80,7 @@ impl View {
     /// # Errors
     /// There is no such group, or several configured groups have the name.
     pub(crate) fn select_group(&self, wanted: &str) -> Result<Selection, String> {
-        let groups = &self.in_force().groups;
+        let groups = &self.generation().groups;
         let has_full_name = |it: &Group| it.settings.full_name().as_deref() == Some(wanted);
         if wanted.parse::<u32>().is_err() && !groups.iter().any(has_full_name) {
             let removed = Selection {

@@ -66,8 +66,8 @@ impl Shared {
     /// its existing and new connections against these limits.
     pub fn set_slot_limits(&self, generation: &Generation) {
         let limited = generation.groups.iter();
-        for group in limited.filter(|group| group.max_connections.is_some()) {
-            self.set_slots(&group.counters, group.max_connections);
+        for group in limited.filter(|group| group.settings.max_connections.is_some()) {
+            self.set_slots(&group.counters, group.settings.max_connections);
         }
     }
 
@@ -76,8 +76,8 @@ impl Shared {
     /// up can see that their group is gone.
     pub fn lift_slot_limits(&self, generation: &Generation, before: &Generation) {
         let is_limited = |group: &&Group| {
-            let group = generation.groups.of_stick(group.stick_id);
-            group.is_some_and(|group| group.max_connections.is_some())
+            let group = generation.groups.by_stick_id(group.stick_id);
+            group.is_some_and(|group| group.settings.max_connections.is_some())
         };
         for group in before.groups.iter().filter(|group| !is_limited(group)) {
             self.set_slots(&group.counters, None);

@@ -72,7 +72,7 @@ impl Statuses {
     pub(crate) fn report_all(&self, generation: &Generation) {
         let mut logged = self.logged.locked();
         let is_start = logged.is_empty();
-        logged.retain(|&id, _| generation.groups.of_stick(id).is_some());
+        logged.retain(|&id, _| generation.groups.by_stick_id(id).is_some());
         for group in generation.groups.iter() {
             self.update(&mut logged, group, None, is_start);
         }

@@ -39,7 +39,7 @@ impl<'g> Upstream<'g> {
         port: Port,
         client: TransparentClient,
     ) -> Option<Upstream<'g>> {
-        let group = generation.groups.of_stick(group)?;
+        let group = generation.groups.by_stick_id(group)?;
         Some(Upstream {
             generation,
             service: generation.service(group.service)?,
@@ -47,7 +47,7 @@ impl<'g> Upstream<'g> {
             target: group.targets.get(port)?,
             port: port.number(),
             is_udp: port.is_udp(),
-            client: group.transparent.then_some(client),
+            client: group.settings.transparent.then_some(client),
         })
     }
 

@@ -107,7 +107,7 @@ impl Recovery {
         is_upgrade: bool,
         is_moving: impl Fn() -> bool + Send + Sync + 'static,
     ) {
-        if self.proxy.in_force().config.is_witness {
+        if self.proxy.generation().config.is_witness {
             return;
         }
         // Read the peers' lists in an upgrade too, because their resets may still be due. Due
@@ -227,7 +227,7 @@ impl Recovery {
     }
 
     fn step(&self) {
-        let wait = self.proxy.in_force().config.reset_lost_after.0;
+        let wait = self.proxy.generation().config.reset_lost_after.0;
         self.lists.locked().set_reset_after(wait, self.clock.now());
         let losses = self
             .lists
@@ -246,7 +246,7 @@ impl Recovery {
             (Owner::Peer(node), Some(cluster)) => cluster.name(node),
             _ => "another node".to_owned(),
         };
-        let generation = self.proxy.in_force();
+        let generation = self.proxy.generation();
         let may_be_transparent = generation.config.groups.iter().any(|it| it.transparent);
         let records = loss.records().map(|mut it| {
             it.server

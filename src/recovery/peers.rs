@@ -86,7 +86,7 @@ impl Recovery {
     }
 
     fn send_list(&self, own: NodeId, (node, address): (NodeId, SocketAddr)) -> io::Result<()> {
-        let mut link = connect(address, &self.proxy.in_force().config)?;
+        let mut link = connect(address, &self.proxy.generation().config)?;
         let (list, mut version) = (self.proxy.lasting(), 0);
         let mut unsent = list.changes(&mut version).into_iter();
         while self.runs() && self.is_peer(node) {

@@ -10,8 +10,8 @@ use super::servers::Probe;
 use super::world::{EXPIRATION_MS, STEP_MS, World};
 use crate::groups::{Group, Groups, StickId};
 use crate::net::address::Port;
-use crate::stick_table::route::{Assignment, Route, StickTable};
 use crate::stick_table::tests::fixtures::{self, OTHER_PORT, PORT};
+use crate::stick_table::{Assignment, Route, StickTable};
 use crate::stick_table::{Client, KeyRef, Permit, RouteRequest, Standing, Ticket};
 use crate::util::clock::Millis;
 
@@ -372,10 +372,7 @@ impl World {
         let host = &self.hosts[number];
         let groups = &host.generation().groups;
         let ask = RouteRequest {
-            slot_in: host
-                .kept
-                .get(&token)
-                .map(|answer| groups.number_for(answer.group)),
+            slot_in: host.kept.get(&token).map(|answer| answer.group),
             ..ask(&attempt, token, groups, self.clock(number))
         };
         match host.node.route(&ask) {

@@ -27,10 +27,10 @@ use crate::groups::{Group, Status, StickId};
 use crate::health::votes::SharedVotes;
 use crate::health::{Outcome, SaveMode, SavedState};
 use crate::proxy::generation::Generation;
+use crate::stick_table::Assignment;
 use crate::stick_table::replicated::node::runtime::Runtime;
 use crate::stick_table::replicated::node::{Identity, Node, TickState};
 use crate::stick_table::replicated::{Replica, machine};
-use crate::stick_table::route::Assignment;
 use crate::stick_table::standalone::restore::RestoredEntry;
 use crate::stick_table::{Cursor, Remaining, TableReader};
 use crate::supervisor::groups::{GroupManager, Process, discover_at_start};
@@ -153,7 +153,7 @@ impl Host {
         let (runtime, registry) = (Arc::clone(&proxy.runtime), Arc::clone(&proxy.registry));
         if let Some(old) = old {
             proxy
-                .in_force()
+                .generation()
                 .groups
                 .take_over(&old.generation().groups.hand_over());
             proxy
@@ -167,7 +167,7 @@ impl Host {
             Replica::new(Arc::clone(&registry)),
             LeaseWriter::new(HIT_LEASE_MS),
         );
-        let node = Node::with_runtime(
+        let node = Node::new(
             Identity {
                 node: machine.id,
                 boot,
@@ -186,11 +186,11 @@ impl Host {
             discovery,
             Arc::clone(&registry),
             cluster,
-            &proxy.in_force(),
+            &proxy.generation(),
         );
         let mut absence = AbsenceFile::new(path, machine.disk.clone());
         absence.restore(&node, machine.served_alone.clone(), None);
-        let votes = SharedVotes::in_phase(machine.id, node.shared_phase());
+        let votes = SharedVotes::new(machine.id, node.shared_phase());
         runtime.votes.get_or_init(|| votes.clone());
         let table = TableReader::Replicated(Arc::clone(&node));
         let failover = Failover::new(
@@ -262,12 +262,12 @@ impl Host {
     }
 
     pub fn generation(&self) -> Arc<Generation> {
-        self.proxy.in_force()
+        self.proxy.generation()
     }
 
     /// Returns the server of `group`, or `None` if this node's configuration lacks the group.
     pub fn server_of(&self, group: StickId) -> Option<Server> {
-        self.generation().groups.of_stick(group).map(Server::of)
+        self.generation().groups.by_stick_id(group).map(Server::of)
     }
 
     /// Calls `look` with the group of `server`. Returns `None` if this node has no such group.
@@ -379,8 +379,9 @@ impl Host {
         let is_woken = self.runtime.is_woken.swap(false, Ordering::Relaxed);
         if is_woken || self.synced != agreed || now.is_multiple_of(100) {
             self.synced = agreed;
-            self.sync.step(&|| self.proxy.in_force(), running);
-            self.sync.lead(leadership, &self.proxy.in_force(), running);
+            self.sync.step(&|| self.proxy.generation(), running);
+            self.sync
+                .lead(leadership, &self.proxy.generation(), running);
         }
         if (is_woken || now.is_multiple_of(250)) && !self.machine.disk.is_slow(now) {
             self.absence.follow(&self.node);

@@ -10,8 +10,8 @@ use super::servers::Outage;
 use super::world::{STEP_MS, World};
 use super::{assert_no_violation, seeds};
 use crate::groups::Status;
+use crate::stick_table::StickTable;
 use crate::stick_table::replicated::node::Phase;
-use crate::stick_table::route::StickTable;
 
 const NODE: usize = 0;
 const CLIENTS: u32 = 24;

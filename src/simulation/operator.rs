@@ -193,7 +193,7 @@ impl World {
         keep: bool,
     ) -> Result<(), String> {
         let name = self.hosts[host]
-            .with_group(server, |it| it.name.clone())
+            .with_group(server, |it| it.settings.name.clone())
             .flatten();
         let name = name.unwrap_or_else(|| self.operator.name_of(server));
         let result = self.hosts[host].order(&name, status, keep && status != Status::Up);

@@ -224,7 +224,7 @@ fn with_a_witness_a_strict_pair_serves_through_the_loss_of_either_proxy() {
         }
         assert_no_violation(seed, &world);
         assert_eq!(world.history.refused, 0, "STICK_SEED={seed}");
-        assert_eq!(world.hosts[0].replica.load_agreed().members.len(), 2);
+        assert_eq!(world.hosts[0].replica.agreed().members.len(), 2);
     }
 }
 

@@ -18,11 +18,11 @@ use crate::groups::{Group, GroupRegistry, Groups, StickId};
 use crate::health::votes::SharedVotes;
 use crate::health::{Checks, SharedChecks};
 use crate::proxy::generation::Generation;
+use crate::stick_table::Route;
 use crate::stick_table::Ticket;
 use crate::stick_table::question::Question;
 use crate::stick_table::replicated::node::LogProgress;
 use crate::stick_table::replicated::node::runtime::Runtime;
-use crate::stick_table::route::Route;
 use crate::supervisor::check_plan;
 use crate::supervisor::groups::{Cause, Process};
 use crate::util::clock::Millis;
@@ -169,7 +169,7 @@ impl TestProxy {
 }
 
 impl Process for TestProxy {
-    fn in_force(&self) -> Arc<Generation> {
+    fn generation(&self) -> Arc<Generation> {
         Arc::clone(&self.runtime.generation.lock().unwrap())
     }
 
@@ -183,7 +183,7 @@ impl Process for TestProxy {
         config: ProcessSettings,
         groups: &GroupUpdate,
     ) -> Result<(), String> {
-        let old = self.in_force();
+        let old = self.generation();
         let (mut new, mut checks) = generation(
             old.number + 1,
             config,

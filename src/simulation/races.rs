@@ -12,8 +12,8 @@ use super::world::{EXPIRATION_MS, World, decoded};
 use crate::stick_table::replicated::node::{LINK_TRIAL, Node, Phase};
 use crate::stick_table::replicated::ops::Op;
 use crate::stick_table::replicated::replica::HELD;
-use crate::stick_table::route::{Assignment, Route, StickTable};
 use crate::stick_table::tests::fixtures::{PORT, key};
+use crate::stick_table::{Assignment, Route, StickTable};
 use crate::stick_table::{Client, RouteRequest, Silence, Ticket};
 use crate::util::clock::Millis;
 

@@ -7,7 +7,7 @@ use super::files::Server;
 use super::world::World;
 use crate::config::NoQuorum;
 use crate::health::{Failure, Outcome};
-use crate::stick_table::route::StickTable;
+use crate::stick_table::StickTable;
 use crate::stick_table::{Silence, Standing};
 use crate::util::clock::Millis;
 
@@ -116,7 +116,7 @@ impl World {
             else {
                 continue;
             };
-            let group = generation.groups.of_stick(answer.group);
+            let group = generation.groups.by_stick_id(answer.group);
             if is_review && self.odds.resets && self.odds.no_quorum == NoQuorum::Assign {
                 let (node, began) = (&host.node, self.history.all_visits()[*visit].began);
                 let was_cut_off = node.cut_off_at() >= Some(Millis(began));

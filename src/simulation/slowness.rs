@@ -8,8 +8,8 @@ use super::odds::{CALM, Odds};
 use super::world::World;
 use super::{assert_no_violation, seeds};
 use crate::config::NoQuorum;
+use crate::stick_table::StickTable;
 use crate::stick_table::replicated::node::Phase;
-use crate::stick_table::route::StickTable;
 
 const KNOWN: u32 = 20;
 /// A wait up to this length does not count: a node needs that long to notice a stall.

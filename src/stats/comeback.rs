@@ -38,7 +38,7 @@ impl Statistics {
         wanted: &str,
         begun: Option<WaitStart>,
     ) -> Result<Comeback, String> {
-        let generation = self.sources.proxy.in_force();
+        let generation = self.sources.proxy.generation();
         if generation.config.is_witness {
             return Err(WITNESS_REFUSAL.to_owned());
         }
@@ -52,7 +52,7 @@ impl Statistics {
         };
         let cluster = self.sources.cluster.as_ref();
         let lacks_leader = cluster.is_some_and(|it| !it.node.has_lease());
-        let Some(group) = generation.groups.of_stick(StickId(begun.stick_id)) else {
+        let Some(group) = generation.groups.by_stick_id(StickId(begun.stick_id)) else {
             let removed = Some("it is not configured any more".to_owned());
             return Ok(Comeback {
                 begun,

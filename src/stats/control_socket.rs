@@ -69,7 +69,7 @@ impl StatusSource for Statistics {
     }
 
     fn groups_at(&self, host: &str, addresses: &[IpAddr]) -> Response {
-        let generation = self.sources.proxy.in_force();
+        let generation = self.sources.proxy.generation();
         let found = generation.groups.find_at(host, addresses);
         answer(found.map(|all| BTreeSet::from_iter(all.iter().map(|it| it.settings.handle()))))
     }
@@ -85,7 +85,7 @@ impl StatusSource for Statistics {
 
 impl Statistics {
     fn selection(&self, query: &SticksQuery) -> Result<StickSelection, String> {
-        let generation = self.sources.proxy.in_force();
+        let generation = self.sources.proxy.generation();
         let group = query
             .group
             .as_ref()

@@ -21,7 +21,7 @@ impl Statistics {
     /// be used as a backup, so this fails if it could be incomplete, for example while the node is
     /// joining the cluster.
     pub(super) fn export_page(&self, after: Option<&ExportPosition>) -> Result<ExportPage, String> {
-        let (generation, table) = (self.sources.proxy.in_force(), &self.sources.table);
+        let (generation, table) = (self.sources.proxy.generation(), &self.sources.table);
         if generation.config.is_witness {
             return Err(WITNESS_REFUSAL.to_owned());
         }

@@ -49,12 +49,12 @@ impl Statistics {
         wanted: &str,
         stick_id: Option<u32>,
     ) -> Result<Remaining, String> {
-        let (sources, generation) = (&self.sources, self.sources.proxy.in_force());
+        let (sources, generation) = (&self.sources, self.sources.proxy.generation());
         let id = match stick_id {
             Some(id) => StickId(id),
             None => generation.groups.find(wanted)?.stick_id,
         };
-        let group = generation.groups.of_stick(id);
+        let group = generation.groups.by_stick_id(id);
         // Count the group's sticks unless the configuration or an operator has disabled the group.
         // Ignore failing health checks, because the clients return when the checks pass again.
         let serving = group.filter(|it| it.intended_status().is_usable());

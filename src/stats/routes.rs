@@ -54,13 +54,13 @@ impl Handler for Statistics {
     }
 
     fn accepts_host(&self, name: &str) -> bool {
-        let generation = self.sources.proxy.in_force();
+        let generation = self.sources.proxy.generation();
         let mut hosts = generation.config.stats_hosts.iter();
         hosts.any(|host| host.matches(name))
     }
 
     fn accepts_proxy_header(&self, from: std::net::IpAddr) -> bool {
-        let generation = self.sources.proxy.in_force();
+        let generation = self.sources.proxy.generation();
         generation
             .services
             .iter()

@@ -3,7 +3,7 @@
 use std::cell::RefCell;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::config::{Balance, GroupId};
 use crate::groups::{Doubt, Group, GroupCounters, Groups, Measure, StickId, Turns};
@@ -31,8 +31,6 @@ pub(super) struct Balancer {
     allowances: Mutex<HashMap<GroupId, u64>>,
     /// The last time passed to `Balancer::time`, in [`Millis`]. Callers without a clock reuse it.
     last_time_ms: AtomicU64,
-    /// Ignore each service's `balance` setting, and use the policy that the caller passes.
-    pub ignores_service_balance: AtomicBool,
 }
 
 /// The inputs for choosing a group, either for a new client or for a connection that gets no stick.
@@ -64,8 +62,12 @@ impl<'g, 'a> Choice<'g, 'a> {
 
     /// Returns the group `slot_in` if it may take this client. `slot_in` is the group in which the
     /// connection has already reserved room under `max_connections`.
-    fn with_slot(&self, slot_in: Option<GroupId>) -> Option<&'g Group> {
-        slot_in.and_then(|id| self.candidates().into_iter().find(|group| group.id == id))
+    fn with_slot(&self, slot_in: Option<StickId>) -> Option<&'g Group> {
+        slot_in.and_then(|id| {
+            self.candidates()
+                .into_iter()
+                .find(|group| group.stick_id == id)
+        })
     }
 
     /// Returns whether `group` can take the client now: it is below its `max_connections`, was not
@@ -103,36 +105,34 @@ impl Balancer {
     /// `max_connections`.
     pub fn choose_with<'g>(
         &self,
-        policy: Balance,
+        forced: Option<Balance>,
         groups: &'g Groups,
-        (port, slot_in): (Port, Option<GroupId>),
+        (port, slot_in): (Port, Option<StickId>),
         key: KeyRef<'_>,
         now: Millis,
     ) -> Option<&'g Group> {
         let choice = Choice::new(groups, port, key, now);
         choice
             .with_slot(slot_in)
-            .or_else(|| self.choose(policy, groups, port, key, &[], now))
+            .or_else(|| self.choose(forced, groups, port, key, &[], now))
     }
 
-    /// Chooses the group for a new client on `port`, skipping the groups in `tried`. The `balance`
-    /// setting of the client's service overrides `policy`, unless `ignores_service_balance` is set.
+    /// Chooses the group for a new client on `port`, skipping the groups in `tried`. A `forced`
+    /// policy overrides the `balance` setting of the client's service.
     ///
     /// Groups below their `max_connections` are preferred. If all groups are full, the limit is
     /// ignored for the choice.
     pub fn choose<'g>(
         &self,
-        policy: Balance,
+        forced: Option<Balance>,
         groups: &'g Groups,
         port: Port,
         key: KeyRef<'_>,
         tried: &[StickId],
         now: Millis,
     ) -> Option<&'g Group> {
-        let of_service = groups.service(key.ip.service()).map(|it| it.balance);
-        let of_service =
-            of_service.filter(|_| !self.ignores_service_balance.load(Ordering::Relaxed));
-        let rule = self.rule_for_key(of_service.unwrap_or(policy), groups, key);
+        let policy = forced.or_else(|| balance_in_file(groups, key))?;
+        let rule = self.rule_for_key(policy, groups, key);
         let choice = Choice::new(groups, port, key, now);
         self.choose_by(rule, &Choice { tried, ..choice })
     }
@@ -477,9 +477,9 @@ pub(crate) fn successor<'g>(
         .of_service(from.service)
         .filter(|it| !it.passes_here());
     let passed_over = Vec::from_iter(doubtful.chain([from]).map(|it| it.stick_id));
-    let (balancer, balance) = (Balancer::default(), from.settings.service.balance);
+    let balancer = Balancer::default();
     let mut ports = from.targets.firsts();
-    ports.find_map(|(port, _)| balancer.choose(balance, groups, port, key, &passed_over, now))
+    ports.find_map(|(port, _)| balancer.choose(None, groups, port, key, &passed_over, now))
 }
 
 /// Keeps only the candidates that are below their `max_connections`. If all are full, keeps them

@@ -341,7 +341,9 @@ pub(crate) fn kept_group<'g>(
     (is_idle, may_move): (bool, bool),
     now: Millis,
 ) -> Option<&'g Group> {
-    let group = groups.of_stick(id).filter(|it| it.status().is_usable())?;
+    let group = groups
+        .by_stick_id(id)
+        .filter(|it| it.status().is_usable())?;
     let may_move = may_move && (is_idle || group.settings.service.has_shared_keys());
     let leaves = (group.settings.is_gone() && is_idle)
         || (may_move && is_outranked(groups, group, port, key, now));

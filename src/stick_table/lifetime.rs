@@ -14,7 +14,7 @@ pub(crate) type ServiceExpirations = Arc<BTreeMap<ServiceId, u64>>;
 
 /// The `expiration` of each service.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Expirations {
+pub struct Expirations {
     /// The top-level `expiration`. It also applies to the sticks of removed services.
     pub default_ms: u64,
     pub of_services: ServiceExpirations,

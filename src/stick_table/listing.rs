@@ -293,7 +293,7 @@ pub(super) trait Sharded {
     }
 
     /// Returns, for each of these groups, the time until its last stick expires. Implements
-    /// [`TableReader::last_expiries`].
+    /// [`TableReader::last_remaining`].
     fn last_remaining(
         &self,
         groups: &BTreeSet<StickId>,
@@ -459,12 +459,12 @@ impl TableReader {
                 node.fallback().table().settings()
             }
             TableReader::Replicated(node) => {
-                let agreed = node.replica().load_agreed();
+                let agreed = node.replica().agreed();
                 Settings {
-                    expiration: Duration::from_millis(agreed.expiration_ms),
+                    expirations: agreed.expirations(),
                     max_entries: usize::try_from(agreed.max_entries).unwrap_or(usize::MAX),
                     full: agreed.full,
-                    balance: node.balance(),
+                    forced_balance: None,
                 }
             }
         }
@@ -516,7 +516,7 @@ impl TableReader {
 
     /// Returns, for each of these groups, the time until its last stick expires. The map is empty
     /// if more than `most_slots` storage slots would have to be scanned.
-    pub(crate) fn last_expiries(
+    pub(crate) fn last_remaining(
         &self,
         groups: &BTreeSet<StickId>,
         most_slots: usize,

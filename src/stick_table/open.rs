@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::stick_table::route::StickTable;
+use crate::stick_table::StickTable;
 use crate::util::clock::Millis;
 
 /// How long a connection may cache the result [`Standing::Valid`]. The cached result is dropped

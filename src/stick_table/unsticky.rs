@@ -11,7 +11,7 @@ use super::{
     Standing, UsedEntry,
 };
 use crate::groups::{Groups, StickId};
-use crate::stick_table::route::{Assignment, Route, StickTable};
+use crate::stick_table::{Assignment, Route, StickTable};
 use crate::util::clock::Millis;
 
 impl EntryRef {
@@ -87,7 +87,7 @@ impl StickTable for Sticks {
 
     fn is_served(&self, group: StickId, groups: &Groups) -> bool {
         match groups
-            .of_stick(group)
+            .by_stick_id(group)
             .filter(|it| !it.settings.service.sticky)
         {
             Some(group) => group.status().is_usable(),

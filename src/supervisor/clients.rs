@@ -34,7 +34,7 @@ impl Supervisor {
 
     /// Removes the stick whose key is `text`. Fails if the key is invalid or has no stick.
     pub(super) fn remove_stick(&self, text: &str) -> Result<Report, String> {
-        let generation = &self.proxy.in_force();
+        let generation = &self.proxy.generation();
         let key = parse_key(generation, text)?;
         let shown = key.as_ref().to_string();
         let hint = match key.as_ref().parts().address {
@@ -54,7 +54,7 @@ impl Supervisor {
     }
 
     pub(super) fn move_stick(&self, key: &str, group: &str, close: bool) -> Result<Report, String> {
-        let generation = self.proxy.in_force();
+        let generation = self.proxy.generation();
         let group = generation.groups.find(group)?;
         let key = self.key_in(&generation, group, key)?;
         let (shown, title) = (key.as_ref().to_string(), group.title());
@@ -306,7 +306,7 @@ fn parse_key(generation: &Generation, text: &str) -> Result<Key, String> {
 }
 
 fn title_of(generation: &Generation, stick_id: StickId) -> String {
-    match generation.groups.of_stick(stick_id) {
+    match generation.groups.by_stick_id(stick_id) {
         Some(group) => group.title(),
         None if stick_id.as_number().may_be_derived() => {
             "a group that is not configured any more".to_owned()

@@ -55,7 +55,7 @@ impl Supervisor {
             Ok(file) => file,
             Err(reasons) => return reply.failed(REFUSED, reasons),
         };
-        let old = self.proxy.in_force();
+        let old = self.proxy.generation();
         let diff = config::changes(&old.config, &file.config);
         let unresolved = try_names(&self.names, &old.config, &file.config);
         let (groups, process) = self.groups_and_process();
@@ -130,7 +130,7 @@ impl Supervisor {
             let before = registry
                 .of_configured(id)
                 .stick_id
-                .and_then(|it| old.groups.of_stick(it));
+                .and_then(|it| old.groups.by_stick_id(it));
             Arc::new(before.map_or_else(SharedStatus::up, |it| {
                 SharedStatus::new(it.health.status(), "")
             }))
@@ -239,7 +239,7 @@ fn fate_in_service(
             format!("key or sticky changes in {service}"),
         ));
     }
-    let Some(successor) = new.groups.of_stick(group.stick_id) else {
+    let Some(successor) = new.groups.by_stick_id(group.stick_id) else {
         let mut others = new.groups.of_service(before.id);
         let is_still_there = others.any(|it| !has_other_server(group, it));
         return Some((
@@ -281,7 +281,7 @@ fn is_readdressed(group: &Group, successor: &Group, old: &Generation) -> bool {
 
 /// Returns a warning if a reload gives the group's server another address.
 fn changing_address(group: &Group, old: &Generation, new: &Generation) -> Option<String> {
-    let successor = new.groups.of_stick(group.stick_id)?;
+    let successor = new.groups.by_stick_id(group.stick_id)?;
     is_readdressed(group, successor, old).then(|| {
         format!("{} would get another address, and its sticks would follow; open connections stay at the old address", group.title())
     })
@@ -323,7 +323,7 @@ fn fate_of_client(
         return Some((Effect::MayMove, "expiration becomes shorter".to_owned()));
     }
     let leaves = |generation: &Generation| {
-        let group = generation.groups.of_stick(stick.group)?;
+        let group = generation.groups.by_stick_id(stick.group)?;
         Some(is_outranked(
             &generation.groups,
             group,

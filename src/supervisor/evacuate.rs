@@ -18,7 +18,7 @@ const WAIT_POLL: Duration = Duration::from_millis(200);
 impl Supervisor {
     /// Carries out `tcpffee evacuate`, and sends the result to `reply`.
     pub(super) fn evacuate(&mut self, to: Option<&str>, dry_run: bool, reply: Reply) {
-        if self.proxy.in_force().config.movable_addresses.is_empty() {
+        if self.proxy.generation().config.movable_addresses.is_empty() {
             return reply.failed(
                 "no connection can move: movable_addresses is not set",
                 Vec::new(),

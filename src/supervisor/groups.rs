@@ -22,9 +22,9 @@ use crate::groups::state::batch;
 use crate::groups::{Group, GroupRegistry, Groups, HOLD_REASON, StandingOrder, Status};
 use crate::health::SharedChecks;
 use crate::proxy::generation::Generation;
+use crate::stick_table::StickTable;
 use crate::stick_table::replicated::node::Sending;
 use crate::stick_table::replicated::ops::Discovered;
-use crate::stick_table::route::StickTable;
 use crate::util::clock::Millis;
 use crate::util::disk_watch::HANGS_AFTER;
 
@@ -42,7 +42,7 @@ pub(crate) enum Cause {
 /// The [`GroupManager`]'s interface to the proxy, the health checks and DNS. The simulation has its
 /// own implementation.
 pub(crate) trait Process {
-    fn in_force(&self) -> Arc<Generation>;
+    fn generation(&self) -> Arc<Generation>;
     fn checks(&self) -> &SharedChecks;
     /// Switches the process to new settings and groups. This can fail only for [`Cause::Reload`],
     /// and then changes nothing.
@@ -188,7 +188,7 @@ impl GroupManager {
     ) -> Result<Renumbering, String> {
         let link = self.cluster.clone();
         let mut orders = link.as_ref().map(|it| it.orders());
-        let old = process.in_force();
+        let old = process.generation();
         // Save the current orders first, because the rebuilt groups take theirs from the saved copy.
         self.save_orders_of(&old, orders.as_deref_mut());
         let groups = if let Some(new) = new {
@@ -205,14 +205,14 @@ impl GroupManager {
         if new.is_none() {
             batch(|| orders::end_enables(process));
         }
-        self.save_orders_of(&process.in_force(), orders.as_deref_mut());
+        self.save_orders_of(&process.generation(), orders.as_deref_mut());
         Ok(renumbering)
     }
 
     /// Updates the discovered groups from the latest DNS results and from the other nodes'
     /// findings. Returns whether the groups have changed.
     pub fn discover(&mut self, process: &mut dyn Process) -> bool {
-        let before = process.in_force();
+        let before = process.generation();
         let mut discovery = self.discovery.clone();
         let has_changed = is_discovering(&before.config)
             && self.update_discovery(&mut discovery, process, &before.config);
@@ -228,7 +228,7 @@ impl GroupManager {
         }
         self.discovery = discovery;
         if let Some(link) = link {
-            let generation = process.in_force();
+            let generation = process.generation();
             let own = discovered(&generation.groups).into_iter();
             let own = own.map(|((service, ip), group)| Discovered {
                 service,
@@ -249,7 +249,7 @@ impl GroupManager {
         let Some(link) = self.cluster.clone() else {
             return;
         };
-        let (mut orders, before) = (link.orders(), process.in_force());
+        let (mut orders, before) = (link.orders(), process.generation());
         self.save_orders_of(&before, Some(&mut orders));
         let Some(known) = link
             .take_stick_id_request()
@@ -270,7 +270,7 @@ impl GroupManager {
                 .publish(Cause::StickIds, before.config.clone(), &groups)
                 .is_ok()
             {
-                link.change_ids(&before.groups, &process.in_force().groups);
+                link.change_ids(&before.groups, &process.generation().groups);
             }
         }
         link.confirm_ids();
@@ -289,7 +289,7 @@ impl GroupManager {
         (wanted, status, keep): (&str, Status, bool),
         wait_for_cluster: impl FnOnce(),
     ) -> Result<Report, String> {
-        let (link, generation) = (self.cluster.clone(), process.in_force());
+        let (link, generation) = (self.cluster.clone(), process.generation());
         match generation.groups.find(wanted) {
             Ok(group) => {
                 let reports =
@@ -325,7 +325,7 @@ impl GroupManager {
         (status, keep): (Status, bool),
         wait_for_cluster: impl FnOnce(),
     ) -> Result<Vec<Report>, String> {
-        let (link, generation) = (self.cluster.clone(), process.in_force());
+        let (link, generation) = (self.cluster.clone(), process.generation());
         let mut orders = link.as_ref().map(|it| it.orders());
         self.save_orders_of(&generation, orders.as_deref_mut());
         let is_logged = link.as_ref().is_some_and(|it| it.can_log_orders());
@@ -352,7 +352,7 @@ impl GroupManager {
     /// Keeps a group at `status` until `tcpffee enable`, because a check with `rise = "manual"` has
     /// failed. This is saved and sent to the other nodes like a `drain --keep` or `disable --keep`.
     pub fn hold(&mut self, process: &dyn Process, id: GroupId, status: Status) {
-        let (link, generation) = (self.cluster.clone(), process.in_force());
+        let (link, generation) = (self.cluster.clone(), process.generation());
         let mut orders = link.as_ref().map(|it| it.orders());
         let Some(group) = generation.groups.get(id) else {
             return;
@@ -451,7 +451,7 @@ impl GroupManager {
         groups.apply_to(&config, &self.registry);
         if let Err(error) = process.publish(cause, config, &groups) {
             self.saved
-                .apply_to(&process.in_force().config, &self.registry);
+                .apply_to(&process.generation().config, &self.registry);
             return Err(error);
         }
         Ok(groups)
@@ -489,7 +489,7 @@ impl GroupManager {
         process: &dyn Process,
         config: &ProcessSettings,
     ) -> bool {
-        let (generation, cluster) = (process.in_force(), self.cluster.as_ref());
+        let (generation, cluster) = (process.generation(), self.cluster.as_ref());
         let mut of_others = BTreeMap::new();
         for other in cluster.iter().flat_map(|it| it.discovered_by_others()) {
             if other.is_listed || self.registry.counters_of(other.group).sticks() > 0 {

@@ -9,8 +9,8 @@ use crate::control::Reply;
 use crate::health;
 use crate::proxy::Proxy;
 use crate::proxy::generation::Generation;
+use crate::stick_table::StickTable;
 use crate::stick_table::listing::EntryView;
-use crate::stick_table::route::StickTable;
 use crate::stick_table::save::{self, KeyShape, TableSaver};
 use crate::stick_table::{Key, Table, TableReader};
 use crate::supervisor::StartError;
@@ -37,12 +37,11 @@ pub(super) enum PreparedMode {
 impl PreparedMode {
     pub fn new(parts: &cluster::NodeParts<'_>) -> Result<PreparedMode, StartError> {
         if !parts.config.peers.is_empty() {
-            return Ok(PreparedMode::Clustered(Box::new(PreparedCluster::prepare(
+            return Ok(PreparedMode::Clustered(Box::new(PreparedCluster::new(
                 parts,
             )?)));
         }
         let table = Table::new(parts.config.into(), Arc::clone(&parts.registry));
-        table.configure(parts.config.into(), parts.config.into());
         Ok(PreparedMode::Standalone(Arc::new(table)))
     }
 
@@ -81,7 +80,7 @@ impl PreparedMode {
         let table = match self {
             PreparedMode::Standalone(table) => table,
             PreparedMode::Clustered(cluster) => {
-                return Ok(Mode::Clustered(Box::new(cluster.join(parts)?)));
+                return Ok(Mode::Clustered(Box::new(cluster.start(parts)?)));
             }
         };
         let (config, path) = (parts.config, &parts.standalone_path);
@@ -112,7 +111,7 @@ impl Mode {
         let (completer, view) = (proxy.completer(), proxy.view());
         let (checks, votes) = (Arc::clone(health.checks()), cluster.health_votes.clone());
         let health_statuses = Box::new(move || checks.read().verdicts_for_cluster(&votes));
-        cluster.serve_proxy(
+        cluster.attach_proxy(
             completer,
             view,
             proxy.statuses(),
@@ -182,7 +181,7 @@ impl Mode {
     /// Does nothing on a standalone node.
     pub fn wait_until_applied(&self, generation: &Generation) {
         if let Mode::Clustered(cluster) = self {
-            cluster.await_applied(generation);
+            cluster.wait_until_applied(generation);
         }
     }
 
@@ -191,7 +190,7 @@ impl Mode {
         match self {
             Mode::Standalone { .. } => cluster::form(&mut [], yes, reply),
             Mode::Clustered(cluster) => {
-                cluster.with_form_targets(config, |groups| cluster::form(groups, yes, reply));
+                cluster.with_raft_groups(config, |groups| cluster::form(groups, yes, reply));
             }
         }
     }
@@ -222,7 +221,7 @@ impl Mode {
     pub fn apply_config(&mut self, new: &ProcessSettings) {
         match self {
             Mode::Standalone { table, saver } => {
-                table.configure(new.into(), new.into());
+                table.apply(new.into());
                 saver.set_save_interval(new.stick_table_save_interval);
             }
             Mode::Clustered(cluster) => cluster.reload(new),

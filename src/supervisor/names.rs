@@ -40,7 +40,7 @@ pub(super) fn uses(config: &ProcessSettings) -> BTreeMap<String, Use> {
     let discovered = config.services.iter().filter_map(|it| it.discovered_name());
     uses.extend(
         discovered
-            .chain(cluster::peer_names(config))
+            .chain(cluster::names_to_resolve(config))
             .map(|it| (it, Use::Changing)),
     );
     uses

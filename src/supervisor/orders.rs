@@ -262,7 +262,7 @@ pub fn present_orders(groups: &Groups) -> Vec<PreviousOrder> {
 /// Makes the configuration apply again where `enable` has overridden it. This is for a reload of an
 /// unchanged file, which builds no new groups.
 pub fn end_enables(process: &dyn Process) {
-    for group in process.in_force().groups.iter() {
+    for group in process.generation().groups.iter() {
         if group.status_override.get() == Some(Status::Up) {
             group.status_override.set(None);
             let reason = format!("no longer {}: a reload", override_reason(Status::Up, false));

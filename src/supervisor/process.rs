@@ -26,8 +26,8 @@ pub(super) struct RunningProcess<'a> {
 }
 
 impl Process for RunningProcess<'_> {
-    fn in_force(&self) -> Arc<Generation> {
-        self.proxy.in_force()
+    fn generation(&self) -> Arc<Generation> {
+        self.proxy.generation()
     }
 
     fn checks(&self) -> &SharedChecks {
@@ -54,7 +54,7 @@ impl Process for RunningProcess<'_> {
                 of: &of,
                 descriptors,
             };
-            let applied = self.proxy.apply(config, health, &lookup);
+            let applied = self.proxy.reload(config, health, &lookup);
             applied.map_err(|error| error.to_string())?;
         } else {
             self.proxy.change_groups(config, &of, &lookup);
@@ -130,7 +130,7 @@ impl Supervisor {
     /// Applies new `discover` results, publishes DNS warnings, and saves the server addresses in
     /// use.
     pub(super) fn poll_groups(&mut self) {
-        let (before, _busy) = (self.proxy.in_force(), self.watched.busy(ORDER_TIMEOUT));
+        let (before, _busy) = (self.proxy.generation(), self.watched.busy(ORDER_TIMEOUT));
         let (groups, mut process) = self.groups_and_process();
         if groups.discover(&mut process) {
             self.report_discovered(&before.groups);
@@ -141,7 +141,7 @@ impl Supervisor {
     }
 
     fn report_discovered(&self, before: &Groups) {
-        let now = self.proxy.in_force();
+        let now = self.proxy.generation();
         for (list, other, what) in [
             (&now.groups, before, "is discovered"),
             (

@@ -7,7 +7,7 @@ use super::Supervisor;
 use super::names::{host_names, keep_only, look_up_names};
 use super::orders::{describe_after_reload, present_orders};
 use crate::config::{
-    self, Change, Changes, Checked, FallAction, FileStamp, GroupSettings, HealthCheck,
+    self, Change, Changes, FallAction, FileStamp, GroupSettings, HealthCheck, Loaded,
     ProcessSettings, Protocol, checked_ports, show_ports,
 };
 use crate::control::Reply;
@@ -29,7 +29,7 @@ impl Supervisor {
     /// manager, the statistics and `reply`.
     pub(super) fn reload(&mut self, reply: Reply) {
         self.service_manager.reloading();
-        let orders = present_orders(&self.proxy.in_force().groups);
+        let orders = present_orders(&self.proxy.generation().groups);
         let stamp = self.config_path.as_deref().and_then(FileStamp::of);
         let result = self.try_reload();
         self.statistics.file.note_read(stamp, &self.environment);
@@ -47,7 +47,7 @@ impl Supervisor {
                     count => format!(
                         "configuration reloaded: {}, generation {}",
                         counted(count as u64, "change"),
-                        self.proxy.in_force().number
+                        self.proxy.generation().number
                     ),
                 };
                 renumbering.warnings.extend(variables);
@@ -55,7 +55,7 @@ impl Supervisor {
                 for change in &changes {
                     log::info!("  {change}");
                 }
-                let generation = self.proxy.in_force();
+                let generation = self.proxy.generation();
                 let orders = describe_after_reload(&orders, &renumbering, &generation);
                 for line in renumbering.warnings.iter().chain(&orders) {
                     log::warn!("  {line}");
@@ -76,7 +76,7 @@ impl Supervisor {
                 reply.done(summary, lines);
             }
             Err(reasons) => {
-                keep_only(&self.names, &self.proxy.in_force().config);
+                keep_only(&self.names, &self.proxy.generation().config);
                 let summary = "reload refused; the running configuration stays as it is";
                 log::error!("{summary}");
                 for reason in &reasons {
@@ -108,7 +108,7 @@ impl Supervisor {
 
     /// Reads and validates the configuration file, or `draft` instead if it is given. The error has
     /// one line for each problem.
-    pub(super) fn read_config(&self, draft: Option<&Draft>) -> Result<Checked, Vec<String>> {
+    pub(super) fn read_config(&self, draft: Option<&Draft>) -> Result<Loaded, Vec<String>> {
         // Exempt the read from the watchdog. A hanging disk must not get the process killed.
         let _busy = self.watched.busy(std::time::Duration::MAX);
         let read = match (&self.config_path, draft) {
@@ -131,7 +131,7 @@ impl Supervisor {
         if diff.needs_restart.is_empty() {
             return Vec::from_iter(
                 self.mode
-                    .check_config(&self.proxy.in_force().config, new)
+                    .check_config(&self.proxy.generation().config, new)
                     .err(),
             );
         }
@@ -154,7 +154,7 @@ impl Supervisor {
     pub(super) fn describe_changes(&self, diff: &Changes, new: &ProcessSettings) -> Vec<String> {
         let settings = diff.changed.iter().map(|it| describe_change(it, new));
         // A changed path is a setting, and has its own line.
-        let is_same_file = self.proxy.in_force().config.peer_secret_file == new.peer_secret_file;
+        let is_same_file = self.proxy.generation().config.peer_secret_file == new.peer_secret_file;
         let cluster = self.mode.cluster().filter(|_| is_same_file);
         let secrets = cluster.and_then(|it| it.changed_secrets(new));
         settings.chain(secrets.map(str::to_owned)).collect()
@@ -171,7 +171,7 @@ impl Supervisor {
             }
         }
         let new = loaded.config;
-        let old = self.proxy.in_force();
+        let old = self.proxy.generation();
         let diff = config::changes(&old.config, &new);
         let reasons = self.reasons_against(&diff, &new);
         if !reasons.is_empty() {
@@ -192,15 +192,15 @@ impl Supervisor {
             .extend(old.config.renamed_services(&new));
         renumbering
             .warnings
-            .extend(checked_port_warnings(&old, &self.proxy.in_force()));
+            .extend(checked_port_warnings(&old, &self.proxy.generation()));
         if let Some(cluster) = self.mode.cluster() {
             renumbering
                 .warnings
-                .extend(cluster.warnings_after_reload(&old, &self.proxy.in_force()));
+                .extend(cluster.warnings_after_reload(&old, &self.proxy.generation()));
         }
         // Apply the configuration even if it is unchanged, because the content of
         // `peer_secret_file` may have changed.
-        let new = &self.proxy.in_force().config;
+        let new = &self.proxy.generation().config;
         self.mode.apply_config(new);
         self.names.retain(&host_names(new));
         if let Err(error) = self.groups.await_saved() {
@@ -236,7 +236,7 @@ pub(super) fn checked_port_warnings(old: &Generation, new: &Generation) -> Vec<S
         for protocol in Protocol::ALL {
             let mut ports = BTreeSet::new();
             for group in new.groups.of_service(service.id) {
-                if let Some(before) = old.groups.of_stick(group.stick_id) {
+                if let Some(before) = old.groups.by_stick_id(group.stick_id) {
                     ports.extend(newly_checked_ports(
                         &before.settings,
                         &group.settings,

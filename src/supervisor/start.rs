@@ -111,7 +111,7 @@ impl Supervisor {
     ///
     /// # Errors
     /// One part of the process cannot start. The parts that have already started are stopped again.
-    pub(crate) fn launch(
+    pub(crate) fn start(
         start: Launch,
         old: Option<&mut OldProcess>,
     ) -> Result<Supervisor, StartError> {
@@ -236,7 +236,7 @@ impl Supervisor {
 
     fn report_ready(&mut self, upgraded_from: Option<&str>) {
         self.statistics_server.serve(Arc::clone(&self.statistics));
-        let mut ready = ready_line(&self.proxy.in_force(), self.proxy.workers(), &self.mode);
+        let mut ready = ready_line(&self.proxy.generation(), self.proxy.workers(), &self.mode);
         if let Some(version) = upgraded_from {
             ready += &format!("; upgraded from {version}");
         }

@@ -225,7 +225,7 @@ impl<'a> Starting<'a> {
             descriptors: health::descriptors(plan, self.descriptor_limit),
         };
         let lookup = |host: &str| self.parts.names.addresses_of(host);
-        let proxy = Proxy::open(config.clone(), parts, checks, &lookup)?;
+        let proxy = Proxy::start(config.clone(), parts, checks, &lookup)?;
         let statistics_server = statistics_listener.try_clone().and_then(|listener| {
             let directory = run_directory(environment);
             stats::Server::prepare(listener, statistics_descriptors, directory, watched_loops)
@@ -269,7 +269,7 @@ impl<'a> Starting<'a> {
             self.discovery,
             registry,
             self.mode.link(),
-            &proxy.in_force(),
+            &proxy.generation(),
         );
         let mut mode = self.mode.start(self.parts, clock)?;
         let stored = mode.cluster().map(|it| it.stored_index).unwrap_or_default();
@@ -292,7 +292,7 @@ impl<'a> Starting<'a> {
         proxy.resume();
 
         let statuses = proxy.statuses();
-        statuses.report_all(&proxy.in_force());
+        statuses.report_all(&proxy.generation());
         let health = self.checks.start(health::Dependencies {
             names: Arc::clone(&names),
             clock,
@@ -322,7 +322,7 @@ impl<'a> Starting<'a> {
             .file
             .note_read(start.config_stamp, &start.environment);
         statistics.take_peer_addresses_from(Arc::clone(&recovery));
-        control.answer_from(Arc::clone(&statistics) as _);
+        control.set_status_source(Arc::clone(&statistics) as _);
         let (watched, wakeups) = watched_loops.register_channel("supervisor");
         let watchdog = match self.watchdog {
             Some(watchdog) => watchdog,

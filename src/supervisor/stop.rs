@@ -35,14 +35,14 @@ impl Supervisor {
         self.evacuate_before_stop(&reply, || orders.is_empty());
         let mut replies = vec![reply];
         let grace = match self.serve_through_delay(&orders, &mut replies) {
-            ControlFlow::Continue(()) => self.proxy.in_force().config.shutdown_grace,
+            ControlFlow::Continue(()) => self.proxy.generation().config.shutdown_grace,
             ControlFlow::Break(()) => Duration::ZERO,
         };
         crate::stick_table::history::flush();
         self.mode.stop_ageing(self.clock.now());
         self.proxy.stop_accepting();
         if let Some(cluster) = self.mode.cluster() {
-            cluster.share_sticks(&self.proxy.in_force().config);
+            cluster.share_sticks(&self.proxy.generation().config);
         }
         let open = counted(self.proxy.connections() as u64, "open connection");
         self.report_phase(
@@ -120,8 +120,8 @@ impl Supervisor {
         orders: &Receiver<PendingOrder>,
         replies: &mut Vec<Reply>,
     ) -> ControlFlow<()> {
-        let delay = self.proxy.in_force().config.shutdown_delay;
-        if delay.is_zero() || self.proxy.in_force().config.is_witness {
+        let delay = self.proxy.generation().config.shutdown_delay;
+        if delay.is_zero() || self.proxy.generation().config.is_witness {
             return ControlFlow::Continue(());
         }
         self.proxy.announce_stop();

@@ -31,7 +31,7 @@ impl Supervisor {
         reply: Reply,
     ) {
         self.follow_verdicts();
-        let generation = self.proxy.in_force();
+        let generation = self.proxy.generation();
         let drained = match chosen.find(&generation.groups) {
             Ok(groups) => groups,
             Err(error) => return reply.failed(error, Vec::new()),

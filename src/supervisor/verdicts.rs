@@ -64,7 +64,7 @@ impl Failover {
     }
 
     pub fn step(&mut self, process: &dyn Process, manager: &mut GroupManager) {
-        let generation = process.in_force();
+        let generation = process.generation();
         self.find_primaries(process);
         if !self.needs_polling(&generation.config) {
             return;
@@ -94,7 +94,7 @@ impl Failover {
         };
         if node.has_lease() {
             let orders = &node.replica().roles().orders;
-            for (group, identity) in process.in_force().identified_groups() {
+            for (group, identity) in process.generation().identified_groups() {
                 if orders
                     .get(&identity)
                     .is_some_and(|it| it.at > self.orders_seen && !it.order.keeps_out())
@@ -116,7 +116,7 @@ impl Failover {
             return;
         }
         let worked = std::mem::take(&mut self.worked_before);
-        let groups = &process.in_force().groups;
+        let groups = &process.generation().groups;
         let was_up = |it: &&Group| worked.contains(&it.id) && it.intended_status() == Status::Up;
         let is_manual = |it: &&Group| {
             it.settings
@@ -146,7 +146,7 @@ impl Failover {
     /// a client. Otherwise a primary that fails and recovers while no client connects would get all
     /// clients again.
     fn fail_over_shared_sticks(&mut self, process: &dyn Process) {
-        let (generation, now) = (process.in_force(), process.now());
+        let (generation, now) = (process.generation(), process.now());
         let mut ops = Vec::new();
         for service in &generation.config.services {
             let Some((key, from)) = self.stick_of_everybody(&generation.groups, service, now)
@@ -183,7 +183,7 @@ impl Failover {
         }
         let key = Key::of_everybody(service.name.as_deref());
         let stick = self.table.stick(key.as_ref(), now)?;
-        Some((key, groups.of_stick(stick.group)?))
+        Some((key, groups.by_stick_id(stick.group)?))
     }
 
     /// Logs a failover if the stick of a `key = "everybody"` service has moved to `group` since the
@@ -192,7 +192,7 @@ impl Failover {
         let before = self.active.insert(group.service, group.stick_id);
         if let Some(before) = before
             .filter(|it| *it != group.stick_id)
-            .and_then(|it| groups.of_stick(it))
+            .and_then(|it| groups.by_stick_id(it))
         {
             let text = format!(
                 "everybody has moved from {} to {}",

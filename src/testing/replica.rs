@@ -60,7 +60,7 @@ impl BareReplica {
 
     /// Returns whether new clients can get groups, because most nodes have stated their groups.
     pub fn is_agreed(&self) -> bool {
-        let agreed = self.replica.load_agreed();
+        let agreed = self.replica.agreed();
         agreed.max_entries == MAX_ENTRIES && (0..GROUPS).all(|id| agreed.takes_new(StickId(id)))
     }
 

@@ -6,16 +6,16 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use crate::config::{Balance, Environment, GroupId, KeyType, StickTableFull, read_text};
+use crate::config::{Environment, GroupId, KeyType, StickTableFull, read_text};
 use crate::groups::{Group, GroupRegistry, Groups, SharedStatus, Target, Targets};
 use crate::net::address::Port;
-use crate::stick_table::route::{Assignment, Route, StickTable};
 use crate::stick_table::save::{KeyShape, TableSaver, load_sticks};
+use crate::stick_table::{Assignment, Expirations, Route, StickTable};
 use crate::stick_table::{
     Client, ClientIp, Cursor, KeyRef, PageLimits, RouteRequest, Settings, Table, TableReader,
     Ticket,
 };
-use crate::util::clock::{Clock, Millis};
+use crate::util::clock::{Clock, Millis, in_ms};
 use crate::util::watched_loops::WatchedLoops;
 
 const PORT: Port = Port::Tcp(5280);
@@ -54,10 +54,10 @@ impl BareTable {
     fn new(max_entries: usize, full: StickTableFull) -> BareTable {
         let (registry, clock) = (Arc::new(GroupRegistry::new(1)), Clock::start());
         let settings = Settings {
-            expiration: BareTable::EXPIRATION,
+            expirations: Expirations::all(in_ms(BareTable::EXPIRATION)),
             max_entries,
             full,
-            balance: Balance::LeastSticks,
+            forced_balance: None,
         };
         BareTable {
             groups: Groups::new((1..=4).map(|id| group(GroupId(id), &registry)).collect()),
@@ -162,7 +162,7 @@ fn group(id: GroupId, registry: &GroupRegistry) -> Group {
     let text = format!("ports = {PORT}\nexpiration = 3600\ngroups.{id}.portmap = '127.0.0.1:9'");
     let file = read_text(&text, "bench.toml".as_ref(), &Environment::default());
     let target = Target::fixed(id, ([127, 0, 0, 1], 9).into());
-    Group::configured_by(
+    Group::new(
         &file.expect("the text is valid").config.groups[0],
         Targets::of_ports([(PORT, target)].into()),
         registry.of_configured(id),

@@ -34,7 +34,7 @@ impl Liveness {
     /// message, as Raft measures it, or `None` if this leader has never had one. A node's silence
     /// is counted from the first update at the earliest, because the previous leader may have heard
     /// from it.
-    pub(crate) fn advance(
+    pub(crate) fn update(
         &mut self,
         now: Millis,
         nodes: impl Iterator<Item = (NodeId, Option<u64>)>,
@@ -73,7 +73,7 @@ mod tests {
     const NODE: NodeId = NodeId(2);
 
     fn silence_ms(liveness: &mut Liveness, running_ms: u64, raft_ms: Option<u64>) -> u64 {
-        liveness.advance(Millis(running_ms), [(NODE, raft_ms)].into_iter());
+        liveness.update(Millis(running_ms), [(NODE, raft_ms)].into_iter());
         liveness.silence(NODE).as_millis() as u64
     }
 

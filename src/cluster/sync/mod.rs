@@ -29,11 +29,11 @@ use crate::groups::{Group, GroupRegistry, HOLD_REASON, Status, StickId, override
 use crate::health::TableFacts;
 use crate::health::votes::SharedVotes;
 use crate::proxy::generation::Generation;
+use crate::stick_table::StickTable;
 use crate::stick_table::replicated::LogView;
 use crate::stick_table::replicated::node::differing_files::verdicts::unstated_disables;
 use crate::stick_table::replicated::node::{Node, Sending, due_ops};
 use crate::stick_table::replicated::ops::HealthStatus;
-use crate::stick_table::route::StickTable;
 use crate::util::clock::Millis;
 use crate::util::liveness::Liveness;
 use crate::util::node_hosts::with_hosts;
@@ -269,7 +269,7 @@ impl Synchronizer {
                 .identified_groups()
                 .map(|(it, identity)| OwnOrder::of(it, identity));
             for (new, ordered) in orders.follow_direct(groups) {
-                if let Some(group) = generation.groups.of_stick(new.stick_id)
+                if let Some(group) = generation.groups.by_stick_id(new.stick_id)
                     && new.order.is_drain_or_disable()
                 {
                     group.counters.count_order_command();
@@ -358,7 +358,7 @@ impl Synchronizer {
             self.leading = None;
             return;
         };
-        let (node, agreed) = (&self.link.node, self.link.node.replica().load_agreed());
+        let (node, agreed) = (&self.link.node, self.link.node.replica().agreed());
         let leading = self.leading.get_or_insert_with(|| Leading {
             since: now,
             liveness: Liveness::default(),
@@ -366,7 +366,7 @@ impl Synchronizer {
         });
         let members = agreed.members.keys();
         let silences = members.map(|&member| (member, (leadership.silent_ms)(member)));
-        leading.liveness.advance(now, silences);
+        leading.liveness.update(now, silences);
         if !leading.duties.is_free() {
             return;
         }
@@ -380,7 +380,7 @@ impl Synchronizer {
         if let Some(failing) = &mut failing {
             let votes = self.votes.state();
             for kept in unstated_disables(&agreed) {
-                let is_unchecked = generation.groups.of_stick(kept.group).is_none()
+                let is_unchecked = generation.groups.by_stick_id(kept.group).is_none()
                     && failing.iter().all(|it| it.0 != kept.group);
                 if is_unchecked && votes.fails(kept.group) {
                     failing.push((kept.group, kept.status, kept.reason.clone()));
@@ -413,7 +413,7 @@ fn set_order(
     new: OwnOrder,
     ordered: Option<Status>,
 ) -> Option<(GroupId, String, Level)> {
-    let group = generation.groups.of_stick(new.stick_id)?;
+    let group = generation.groups.by_stick_id(new.stick_id)?;
     group
         .counters
         .set_lasting_order(new.order.lasting, new.order.is_hold);

@@ -54,9 +54,12 @@ fn member_config(generation: &Generation, is_voted_out: impl Fn(&Group) -> bool)
         } else {
             group.intended_status()
         },
-        weight: group.weight,
-        backup: group.backup,
-        backup_rank: group.settings.backup.with_backup(group.backup),
+        weight: group.settings.weight,
+        backup: group.settings.backup.is_backup(),
+        backup_rank: group
+            .settings
+            .backup
+            .with_backup(group.settings.backup.is_backup()),
     };
     let mut groups: Vec<MemberGroup> = generation.identified_groups().map(member_group).collect();
     groups.sort_by_key(|group| group.id);

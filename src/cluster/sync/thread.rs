@@ -142,7 +142,7 @@ impl SyncThread {
             let log = self.sync.link.log();
             batch(|| self.step(clock.now()));
             self.lead(&status, clock.now());
-            self.notes.send_due(&status, &self.view.in_force());
+            self.notes.send_due(&status, &self.view.generation());
             self.record_differences(log, &mut compared, &mut departed);
             for line in members.since_last(&status.voters, &status.learners, &self.names) {
                 let text = format!("stick table: {line}");
@@ -150,7 +150,7 @@ impl SyncThread {
             }
             if addresses_at.is_none_or(|at| clock.now().since(at) >= ADDRESSES_INTERVAL) {
                 addresses_at = Some(clock.now());
-                self.addresses.refresh(&self.view.in_force().config);
+                self.addresses.refresh(&self.view.generation().config);
                 let lost_majority = self.lost_majority().map(Arc::new);
                 self.handle.lost_majority.store(lost_majority);
                 let plan = plan_without_leader(&mut self.raft, &status);
@@ -176,14 +176,14 @@ impl SyncThread {
     }
 
     fn step(&mut self, now: Millis) {
-        for (group, cause, level) in self.sync.step(&|| self.view.in_force(), now) {
+        for (group, cause, level) in self.sync.step(&|| self.view.generation(), now) {
             self.statuses.report_change(group, &cause, level);
         }
     }
 
     fn lead(&mut self, status: &Status, now: Millis) {
-        let generation = self.view.in_force();
-        let agreed = self.sync.node().replica().load_agreed();
+        let generation = self.view.generation();
+        let agreed = self.sync.node().replica().agreed();
         if generation.config.is_witness {
             for raft in [&self.raft, &self.checks_raft] {
                 if raft.status().role == Role::Leader {
@@ -235,13 +235,13 @@ impl SyncThread {
             return;
         }
         let (LogView { agreed, roles, .. }, generation) =
-            (compared.insert(log), self.view.in_force());
+            (compared.insert(log), self.view.generation());
         departed.update(agreed, roles);
         let number = |id| group_handle(&generation.groups, roles, id);
         let is_up = |id| {
             generation
                 .groups
-                .of_stick(id)
+                .by_stick_id(id)
                 .is_some_and(|it| it.counters.cluster_status.status() == groups::Status::Up)
         };
         let keys = different_keys(roles, &generation.config, &self.names);

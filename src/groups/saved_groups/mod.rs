@@ -515,7 +515,7 @@ impl GroupUpdate {
 
     /// Maps each group's configured id to its id in a standalone node's stick table. Groups for
     /// which the two ids are equal are left out.
-    pub(crate) fn standalone_ids(&self) -> HashMap<GroupId, StickId> {
+    pub(crate) fn stick_ids(&self) -> HashMap<GroupId, StickId> {
         stick_ids(&self.groups, |group| StickId(group.standalone_id()))
     }
 

@@ -51,15 +51,9 @@ struct Shared {
 }
 
 impl SharedVotes {
-    /// Creates the shared data for the node with this id, without any health-check votes yet.
-    #[cfg(any(test, feature = "testing"))]
-    pub fn new(node: NodeId) -> SharedVotes {
-        SharedVotes::in_phase(node, SharedPhase::default())
-    }
-
     /// Creates the shared data for the node with this id. `phase` indicates when this node serves
     /// clients without a leader, and must therefore use its own check results.
-    pub(crate) fn in_phase(node: NodeId, phase: SharedPhase) -> SharedVotes {
+    pub(crate) fn new(node: NodeId, phase: SharedPhase) -> SharedVotes {
         let (wake, woken) = bounded(1);
         SharedVotes(Arc::new(Shared {
             node,

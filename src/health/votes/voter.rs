@@ -151,7 +151,7 @@ impl Voter {
         let Some((_, liveness)) = &mut self.leads else {
             return;
         };
-        liveness.advance(now, state.members.iter().map(|&it| (it, log.silent_ms(it))));
+        liveness.update(now, state.members.iter().map(|&it| (it, log.silent_ms(it))));
         let nodes = live_members(&state, self.shared.node(), liveness);
         if nodes != state.alive {
             self.alive

@@ -56,7 +56,7 @@ pub struct Totals {
 
 impl View {
     /// Returns the current configuration with its groups.
-    pub(crate) fn in_force(&self) -> Arc<Generation> {
+    pub(crate) fn generation(&self) -> Arc<Generation> {
         self.shared.generation.load_full()
     }
 
@@ -83,7 +83,7 @@ impl View {
     ) -> Option<(End, String)> {
         let shared = &self.shared;
         let client =
-            ClientIp::new(ip, self.in_force().config.key_ipv6_prefix).in_service(service.id);
+            ClientIp::new(ip, self.generation().config.key_ipv6_prefix).in_service(service.id);
         if let Some(max) = service
             .max_connections_per_client
             .filter(|&it| shared.clients.count(client) >= it)
@@ -100,7 +100,7 @@ impl View {
     /// Returns whether new clients of `service` must wait because of `max_connections`.
     pub(crate) fn is_full_for(&self, service: &Service) -> bool {
         let total = &self.shared.connections;
-        let excess = shares::excess_for(total, &self.in_force().services, service);
+        let excess = shares::excess_for(total, &self.generation().services, service);
         total.open() >= total.max() + excess.unwrap_or(0) + service.udp_finished()
     }
 

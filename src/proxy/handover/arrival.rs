@@ -127,7 +127,7 @@ impl Proxy {
         unblock();
         arrival.for_each_socket(SocketCopy::start);
         self.shared.client_rates.add(rates, behind_ms);
-        let mut adoption = Adoption::begin(self);
+        let mut adoption = Adoption::new(self);
         adoption.is_arrival = true;
         let mut messages = arrival.messages.into_iter();
         let added =

@@ -91,7 +91,7 @@ impl Proxy {
     pub fn hand_over(&self) -> HandedProxy {
         let shared = &self.shared;
         HandedProxy {
-            groups: self.in_force().groups.hand_over(),
+            groups: self.generation().groups.hand_over(),
             counters: HandedCounters::of(shared),
             rates: shared.client_rates.hand_over(shared.clock.now()),
         }
@@ -100,7 +100,7 @@ impl Proxy {
     /// Restores the groups' state, the counters and the clients' connection rates from the old
     /// process of an upgrade. This proxy must be paused.
     pub fn take_over(&self, handed: HandedProxy) {
-        let generation = self.in_force();
+        let generation = self.generation();
         generation.groups.take_over(&handed.groups);
         self.statuses().accept_as_logged(&generation);
         handed.counters.add_to(&self.shared);

@@ -31,8 +31,8 @@ pub struct Adoption<'a> {
 
 impl<'a> Adoption<'a> {
     /// Begins to take over sessions. The proxy must be paused.
-    pub(crate) fn begin(proxy: &'a Proxy) -> Adoption<'a> {
-        let generation = proxy.in_force();
+    pub(crate) fn new(proxy: &'a Proxy) -> Adoption<'a> {
+        let generation = proxy.generation();
         Adoption {
             proxy,
             services: generation.services.clone(),

@@ -16,7 +16,7 @@ use crate::proxy::open_sessions::{OpenSession, Selection};
 use crate::proxy::service::Service;
 use crate::proxy::udp::Need;
 use crate::proxy::worker::Context;
-use crate::stick_table::route::Route;
+use crate::stick_table::Route;
 use crate::util::clock::Millis;
 
 pub enum AnySession {

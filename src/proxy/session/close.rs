@@ -9,7 +9,7 @@ use crate::proxy::End;
 use crate::proxy::counters::SESSION_BOUNDS_US;
 use crate::proxy::worker::Context;
 use crate::stick_table::EntryRef;
-use crate::stick_table::route::StickTable;
+use crate::stick_table::StickTable;
 use crate::util::clock::Millis;
 
 /// One log rate limit for each end reason, so that a flood of one reason does not suppress the log
@@ -122,7 +122,7 @@ impl<T: Transport> Session<T> {
             .map(|name| format!(" service={name}"));
         let group = self.group().map(|id| {
             let groups = &self.view.groups;
-            let group = groups.of_stick(id);
+            let group = groups.by_stick_id(id);
             group.map_or_else(
                 || groups.number_for(id).to_string(),
                 |it| it.settings.handle(),

@@ -25,7 +25,7 @@ use crate::proxy::sockets::stream::{Stream, Watch};
 use crate::proxy::upstream::Upstream;
 use crate::proxy::worker::Context;
 use crate::stick_table::key_hash;
-use crate::stick_table::route::{Assignment, StickTable};
+use crate::stick_table::{Assignment, StickTable};
 use crate::util::clock::Millis;
 
 use super::{AfterPause, Session, State, Step, Transport};
@@ -367,7 +367,9 @@ impl<T: Transport> Session<T> {
             if !T::IS_UDP && group.unreachable_since().is_some() {
                 group.counters.note_reached(cx.now);
             }
-            if let (Some(timeout), Status::Draining) = (group.drain_timeout, group.status()) {
+            if let (Some(timeout), Status::Draining) =
+                (group.settings.drain_timeout, group.status())
+            {
                 cx.review_by(cx.now + timeout);
             }
         }

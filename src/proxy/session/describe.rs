@@ -8,7 +8,7 @@ use crate::net::address::Endpoint;
 use crate::proxy::lasting::{Ends, Record};
 use crate::proxy::open_sessions::{OpenSession, Selection};
 use crate::proxy::worker::Context;
-use crate::stick_table::route::StickTable;
+use crate::stick_table::StickTable;
 use crate::stick_table::{Client, Key, KeyRef};
 
 impl<T: Transport> Session<T> {
@@ -41,9 +41,9 @@ impl<T: Transport> Session<T> {
         self.assigned_group().is_some_and(|group| {
             let shows_number = !group.stick_id.as_number().may_be_derived();
             let in_force = &cx.shared.generation.load().groups;
-            in_force.of_stick(group.stick_id).is_none()
+            in_force.by_stick_id(group.stick_id).is_none()
                 && (group.settings.full_name().as_deref() == Some(name)
-                    || (shows_number && group.name.as_deref() == Some(name)))
+                    || (shows_number && group.settings.name.as_deref() == Some(name)))
         })
     }
 
@@ -78,7 +78,9 @@ impl<T: Transport> Session<T> {
                 peer,
             },
             server,
-            is_transparent: self.assigned_group().is_some_and(|it| it.transparent)
+            is_transparent: self
+                .assigned_group()
+                .is_some_and(|it| it.settings.transparent)
                 && server
                     .is_some_and(|it| it.local.ip().to_canonical() == self.client_address.ip()),
             is_answered: T::is_established(self),
@@ -96,7 +98,7 @@ impl<T: Transport> Session<T> {
             service: self.config().name.clone(),
             group: self
                 .assigned_group()
-                .map(|it| (it.stick_id, it.name.clone())),
+                .map(|it| (it.stick_id, it.settings.name.clone())),
             target: T::connected(self).and(self.endpoint().cloned()),
             age: cx.now.since(self.accepted),
             idle: cx

@@ -17,7 +17,7 @@ use crate::proxy::End;
 use crate::proxy::decide::failover::{Addresses, Affinity, Attempt, Blame, NextAddress, Retry};
 use crate::proxy::upstream::Upstream;
 use crate::proxy::worker::Context;
-use crate::stick_table::route::{Assignment, Route, StickTable};
+use crate::stick_table::{Assignment, Route, StickTable};
 
 use super::{AfterPause, Session, State, Step, Transport};
 

@@ -83,7 +83,7 @@ impl<T: Transport> Session<T> {
     }
 
     fn own_group(&self) -> Option<&Group> {
-        self.view.groups.of_stick(self.group()?)
+        self.view.groups.by_stick_id(self.group()?)
     }
 
     pub(super) fn note_failure(&self, cx: &Context, end: End, cause: String) {

@@ -23,7 +23,7 @@ use crate::proxy::End;
 use crate::proxy::decide::silence::Probed;
 use crate::proxy::decide::stay::Open;
 use crate::proxy::worker::Context;
-use crate::stick_table::route::{Assignment, StickTable};
+use crate::stick_table::{Assignment, StickTable};
 use crate::stick_table::{Client, EntryRef, Permit, Position, Silence, Standing};
 use crate::util::clock::Millis;
 
@@ -99,15 +99,15 @@ impl<T: Transport> Session<T> {
             if self.fails_back(&cx.generation.groups, group, cx.now) {
                 return Err(End::Failback);
             }
-            let resets = group.on_disabled == OnDisabled::Reset;
-            let after = after.filter(|_| resets || group.drain_timeout.is_some());
+            let resets = group.settings.on_disabled == OnDisabled::Reset;
+            let after = after.filter(|_| resets || group.settings.drain_timeout.is_some());
             let (sticks, age) = (&cx.shared.sticks, cx.now.since(connected));
             let past = after.map(|after| sticks.past_of(group.stick_id, after, age));
             let mut open = Open {
                 connected,
                 status: group.status(),
-                on_disabled: group.on_disabled,
-                drain_timeout: group.drain_timeout,
+                on_disabled: group.settings.on_disabled,
+                drain_timeout: group.settings.drain_timeout,
                 draining_since: group.counters.draining_since(),
                 past: past.unwrap_or_default(),
                 standing: Standing::Valid,
@@ -134,7 +134,7 @@ impl<T: Transport> Session<T> {
             return;
         };
         let may_fail_back = self.may_fail_back(group);
-        let needs_permit = (group.on_disabled == OnDisabled::Reset || may_fail_back)
+        let needs_permit = (group.settings.on_disabled == OnDisabled::Reset || may_fail_back)
             && cx.generation.config.no_quorum == NoQuorum::Refuse
             && cx.shared.sticks.cut_off_at().is_some();
         let needs_probe = group.state().may_be_dead && T::is_established(self);

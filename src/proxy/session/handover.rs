@@ -24,7 +24,7 @@ use crate::proxy::sockets::stream::{HandedStream, Stream, Watch};
 use crate::proxy::sockets::udp_ports::UdpPortsByKey;
 use crate::proxy::worker::Context;
 use crate::proxy::worker::arena::SessionId;
-use crate::stick_table::route::{Assignment, StickTable};
+use crate::stick_table::{Assignment, StickTable};
 use crate::stick_table::{EntryRef, Position, UsedEntry};
 use crate::util::clock::{Millis, in_ms};
 
@@ -284,7 +284,10 @@ impl<T: HandedTransport> Session<T> {
         if let Some(target) = &handed.target {
             self.adopt_target(target, attached)?;
         }
-        if let Some(group) = handed.slot.and_then(|id| cx.generation.groups.of_stick(id)) {
+        if let Some(group) = handed
+            .slot
+            .and_then(|id| cx.generation.groups.by_stick_id(id))
+        {
             group.counters.slots.count_existing();
             self.slot = Some(Box::new((group.stick_id, Arc::clone(&group.counters))));
         }

@@ -10,7 +10,7 @@ use crate::groups::StickId;
 use crate::net::first_message::sip::{self, Message};
 use crate::net::first_message::{self, Found, Missing};
 use crate::proxy::worker::Context;
-use crate::stick_table::route::StickTable;
+use crate::stick_table::StickTable;
 use crate::stick_table::{Client, ClientIp, Key, KeyParts, KeyRef};
 
 /// The parts of a session's key other than the client's address.

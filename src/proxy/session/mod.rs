@@ -41,7 +41,7 @@ use crate::net::address::{Endpoint, Port};
 use crate::net::fault::Fault;
 use crate::net::proxy_protocol::Tlvs;
 use crate::net::sys::PeerState;
-use crate::stick_table::route::{Assignment, StickTable};
+use crate::stick_table::{Assignment, StickTable};
 use crate::stick_table::{EntryRef, Position, candidates_for};
 use crate::util::clock::Millis;
 
@@ -503,7 +503,7 @@ impl<T: Transport> Session<T> {
     /// Returns the session's group from the current configuration, in which the group may have been
     /// renumbered. Returns `None` if no group is assigned or the group was removed.
     fn group_in_force<'g>(&self, cx: &'g Context) -> Option<&'g Group> {
-        cx.generation.groups.of_stick(self.assignment?.group)
+        cx.generation.groups.by_stick_id(self.assignment?.group)
     }
 
     /// Returns the session's assigned group and target in `generation`. Returns `None` if no group
@@ -531,7 +531,7 @@ impl<T: Transport> Session<T> {
     /// Returns the group that the stick table has chosen, from the configuration that routed the
     /// session.
     fn assigned_group(&self) -> Option<&Group> {
-        self.view.groups.of_stick(self.assignment?.group)
+        self.view.groups.by_stick_id(self.assignment?.group)
     }
 
     /// Returns the session's assigned group. If it has none, returns the last group that it failed

@@ -17,7 +17,7 @@ use crate::proxy::sockets::direction::Flow;
 use crate::proxy::sockets::repair::{self, Addresses, Rest, SocketCopy};
 use crate::proxy::sockets::stream::{HandedStream, Stream};
 use crate::proxy::worker::Context;
-use crate::stick_table::route::StickTable;
+use crate::stick_table::StickTable;
 
 impl<T: Transport> Session<T> {
     /// Returns the local address that the client has connected to, if it is one of

@@ -9,7 +9,7 @@ use super::{AfterPause, Session, State, Step, Transport};
 use crate::groups::{Group, Groups};
 use crate::proxy::End;
 use crate::proxy::worker::Context;
-use crate::stick_table::route::{Assignment, Route, StickTable};
+use crate::stick_table::{Assignment, Route, StickTable};
 use crate::stick_table::{
     Refusal, RouteRequest, Ticket, awaits_first_checks, is_outranked, is_refused_strictly,
     why_no_group,
@@ -61,7 +61,7 @@ impl<T: Transport> Session<T> {
     fn is_refused_strictly(&self, assignment: Assignment) -> bool {
         let groups = &self.view.groups;
         let refuses = |group| is_refused_strictly(groups, group, self.listened(), self.key());
-        self.config().strict_clients && groups.of_stick(assignment.group).is_some_and(refuses)
+        self.config().strict_clients && groups.by_stick_id(assignment.group).is_some_and(refuses)
     }
 
     /// Returns whether a new session should wait, because its client is about to move to a better
@@ -72,7 +72,7 @@ impl<T: Transport> Session<T> {
         let groups = &self.view.groups;
         groups.has_preferences()
             && groups
-                .of_stick(assignment.group)
+                .by_stick_id(assignment.group)
                 .is_some_and(|it| self.fails_back(groups, it, cx.now))
             && cx.now < self.accepted + self.config().connect_timeout
     }
@@ -142,7 +142,7 @@ impl<T: Transport> Session<T> {
         // Switch to the current configuration if it has the chosen group. A node that has just
         // joined a cluster may have changed its groups' stick ids during the wait.
         let in_force = self.generation_in_force(cx);
-        if matches!(route, Route::Group(it) if in_force.groups.of_stick(it.group).is_some()) {
+        if matches!(route, Route::Group(it) if in_force.groups.by_stick_id(it.group).is_some()) {
             self.view = in_force;
         }
         self.follow(cx, route)
@@ -167,10 +167,7 @@ impl<T: Transport> Session<T> {
             client: self.client(),
             port: self.listened(),
             groups: &self.view.groups,
-            slot_in: self
-                .slot
-                .as_deref()
-                .map(|(group, _)| self.view.groups.number_for(*group)),
+            slot_in: self.slot.as_deref().map(|(group, _)| *group),
             ticket: Ticket {
                 worker: cx.index as u32,
                 token: self.id.to_u64(),

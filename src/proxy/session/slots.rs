@@ -13,8 +13,8 @@ use super::{Session, State, Step, Transport};
 use crate::groups::{Group, GroupCounters, SlotResult, StickId, Waiter};
 use crate::proxy::End;
 use crate::proxy::worker::Context;
+use crate::stick_table::StickTable;
 use crate::stick_table::key_hash;
-use crate::stick_table::route::StickTable;
 use crate::util::clock::Millis;
 
 impl<T: Transport> Session<T> {
@@ -24,7 +24,7 @@ impl<T: Transport> Session<T> {
     pub(super) fn take_slot(&mut self, cx: &mut Context, group: StickId) -> Step<bool> {
         let waiter = self.waiter(cx);
         let generation = Rc::clone(&self.view);
-        let group = generation.groups.of_stick(group);
+        let group = generation.groups.by_stick_id(group);
         if let (Some((_, taken)), Some(group)) = (self.slot.as_deref(), group)
             && Arc::ptr_eq(taken, &group.counters)
         {
@@ -34,8 +34,8 @@ impl<T: Transport> Session<T> {
             self.release_slot(cx);
             return Ok(true); // the connect will report the missing group
         };
-        if group.transparent
-            && group.max_connections.is_some()
+        if group.settings.transparent
+            && group.settings.max_connections.is_some()
             && let Some(upstream) = self.upstream(&generation)
             && !upstream.target.addresses().is_empty()
             && !upstream.is_reachable()
@@ -136,7 +136,7 @@ impl<T: Transport> Session<T> {
         let generation = self.generation_in_force(cx);
         self.slot = Some(Box::new((assignment.group, Arc::clone(&counters))));
         let groups = &generation.groups;
-        let group = groups.of_stick(assignment.group);
+        let group = groups.by_stick_id(assignment.group);
         let is_same = group.is_some_and(|group| Arc::ptr_eq(&group.counters, &counters));
         let sticks = &cx.shared.sticks;
         if !is_same || !sticks.still_holds(assignment.stick, groups, cx.now) {
@@ -217,7 +217,7 @@ impl<T: Transport> Session<T> {
         if self.slot.is_none()
             && is_past_queue
             && let Some(group) = self.group_in_force(cx)
-            && group.max_connections.is_some()
+            && group.settings.max_connections.is_some()
         {
             group.counters.slots.count_existing();
             self.slot = Some(Box::new((group.stick_id, Arc::clone(&group.counters))));

@@ -73,7 +73,7 @@ fn if_the_answer_is_outdated_when_a_slot_is_free_the_session_asks_again_and_keep
     let ticket = rig.table.ticket();
     assert_eq!(
         rig.table.seen.locked().slots,
-        [None, None, Some(GroupId(0))]
+        [None, None, Some(StickId::same_as(GroupId(0)))]
     );
     // While it is routed again, the session keeps its old stick, and no other client gets its place
     // within `max_connections`.

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use crate::config::{self, GroupId, KeyType, ProcessSettings};
 use crate::groups::{GroupCounters, GroupRegistry, Groups, SharedStatus, StickId};
-use crate::stick_table::route::{Assignment, Route, StickTable};
+use crate::stick_table::{Assignment, ClientIp, KeyRef, Route, Silence, Standing, StickTable};
 use crate::stick_table::{EntryRef, Refusal, RouteRequest, Stale, Ticket, UsedEntry};
 use crate::util::clock::{Clock, Millis};
 use crate::util::locks::Lock;
@@ -43,7 +43,7 @@ struct Seen {
     calls: Vec<&'static str>,
     /// For each routing request, the group in which the session held a connection slot (a place
     /// within `max_connections`), if any.
-    slots: Vec<Option<GroupId>>,
+    slots: Vec<Option<StickId>>,
 }
 
 impl LateTable {
@@ -106,6 +106,28 @@ impl StickTable for LateTable {
     fn closed(&self, _: EntryRef, _: Millis) {
         self.seen.locked().calls.push("closed");
     }
+    fn closed_empty(&self, entry: EntryRef, now: Millis) {
+        self.closed(entry, now);
+    }
+    fn cannot_serve(&self, ask: &RouteRequest<'_>, failed: Assignment, tried: &[StickId]) -> Route {
+        self.connect_failed(ask, failed, tried)
+    }
+    fn prolong(&self, entry: EntryRef, groups: &Groups, now: Millis) -> bool {
+        self.still_holds(entry, groups, now)
+    }
+    fn note_unanswered(&self, entry: EntryRef, groups: &Groups, now: Millis) -> bool {
+        self.still_holds(entry, groups, now)
+    }
+    fn knows_address(&self, _: ClientIp) -> bool {
+        false
+    }
+    fn hung_up(&self, _: EntryRef, _: Millis) -> bool {
+        false
+    }
+    fn standing(&self, _: EntryRef, _: KeyRef<'_>, _: StickId) -> Standing {
+        Standing::Valid
+    }
+    fn note_silence(&self, _: EntryRef, _: Silence, _: Millis) {}
 }
 
 fn wait_for(what: &str, mut condition: impl FnMut() -> bool) {
@@ -159,7 +181,7 @@ impl Rig {
             event_log: Arc::default(),
             watched_loops: WatchedLoops::default(),
         };
-        let proxy = Proxy::open(config, parts, health(), &|_| Vec::new()).expect("starts");
+        let proxy = Proxy::start(config, parts, health(), &|_| Vec::new()).expect("starts");
         proxy.resume();
         Rig {
             proxy,
@@ -184,7 +206,7 @@ impl Rig {
     }
 
     fn reload(&mut self, config: ProcessSettings) {
-        let reloaded = self.proxy.apply(config, health(), &|_| Vec::new());
+        let reloaded = self.proxy.reload(config, health(), &|_| Vec::new());
         reloaded.expect("a reload");
     }
 
@@ -192,7 +214,7 @@ impl Rig {
     fn await_workers(&self) {
         // Expect six references: the proxy's, this function's, and two per worker (its
         // `LocalGeneration` and its `ServiceView`).
-        let generation = self.proxy.in_force();
+        let generation = self.proxy.generation();
         wait_for("both workers", || Arc::strong_count(&generation) == 6);
     }
 
@@ -231,7 +253,7 @@ impl Rig {
     }
 
     fn answer(&self, ticket: Ticket, route: Route) {
-        self.proxy.completer().deliver(ticket, route);
+        self.proxy.completer().complete(ticket, route);
     }
 }
 

@@ -43,7 +43,7 @@ fn bystanders_after(rig: &Rig, step: fn(&mut Sessions, &mut Context, &Service)) 
 }
 
 fn named_service(rig: &Rig) -> Arc<Service> {
-    let services = &rig.proxy.in_force().services;
+    let services = &rig.proxy.generation().services;
     let named = services.iter().find(|it| it.config.name.is_some());
     Arc::clone(named.expect("a named service"))
 }

@@ -99,7 +99,7 @@ pub(in crate::proxy) fn continue_sessions(
         let of_groups = view
             .groups
             .of_service(config.id)
-            .filter_map(|it| it.udp_timeout);
+            .filter_map(|it| it.settings.udp_timeout);
         std::iter::once(config.udp_timeout)
             .chain(of_groups)
             .find(|&timeout| age < timeout)?;

@@ -270,7 +270,7 @@ impl<'a> Batch<'a> {
             let failure = self
                 .view
                 .groups
-                .of_stick(group)
+                .by_stick_id(group)
                 .and_then(|it| it.failure_at(self.listened()));
             (!is_needed).then_some((failure.is_some(), id))
         });

@@ -18,8 +18,8 @@ use crate::proxy::shares::Demand;
 use crate::proxy::sockets::listener::ListenOptions;
 use crate::proxy::sockets::udp_ports::UdpPort;
 use crate::proxy::udp::Need;
+use crate::stick_table::Route;
 use crate::stick_table::Ticket;
-use crate::stick_table::route::Route;
 use crate::util::locks::Lock;
 
 use super::Worker;

@@ -15,7 +15,7 @@ use crate::net::bind_source;
 use crate::proxy::generation::LocalGeneration;
 use crate::proxy::session::{AnySession, Review, Session, Step, Tcp, Udp};
 use crate::proxy::{End, lasting, shares, udp};
-use crate::stick_table::route::{Route, StickTable};
+use crate::stick_table::{Route, StickTable};
 use crate::util::clock::Millis;
 
 #[derive(Default)]

@@ -55,7 +55,7 @@ pub struct Setting {
 impl Statistics {
     /// Returns the running configuration, as `/api/v1/config` shows it.
     pub fn configuration(&self) -> Configuration {
-        let generation = self.sources.proxy.in_force();
+        let generation = self.sources.proxy.generation();
         let config = &generation.config;
         let path = self.sources.config_path.as_ref();
         let settings = config.shown().into_iter();

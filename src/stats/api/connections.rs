@@ -36,7 +36,7 @@ pub(in crate::stats) fn connections(request: &Request<'_>) -> Result<Response, R
     let (mut query, statistics) = (Query::parse(request.query)?, request.statistics);
     let (limit, after) = (query.limit()?, query.take("after", parse_cursor)?);
     let group = query.take("group", |it| request.statistics.group_id(it))?;
-    let generation = statistics.sources.proxy.in_force();
+    let generation = statistics.sources.proxy.generation();
     let selection = Selection {
         address: query.take("ip", AddressFilter::parse)?,
         group: group.map(|id| generation.groups.stick_id_for(GroupId(id))),
@@ -118,7 +118,7 @@ impl Statistics {
     ) -> Result<ConnectionPage, WorkerBusy> {
         let proxy = &self.sources.proxy;
         let (sessions, next) = proxy.sessions(selection, after.unwrap_or_default(), limit)?;
-        let generation = proxy.in_force();
+        let generation = proxy.generation();
         Ok(ConnectionPage {
             entries: sessions
                 .into_iter()
@@ -132,7 +132,7 @@ impl Statistics {
 
 pub(super) fn shown(session: OpenSession, groups: &Groups) -> Connection {
     let (group, name) = session.group.unzip();
-    let in_force = group.and_then(|id| groups.of_stick(id));
+    let in_force = group.and_then(|id| groups.by_stick_id(id));
     Connection {
         client: canonical(session.client).to_string(),
         key: session.key.as_ref().to_string(),
@@ -140,7 +140,7 @@ pub(super) fn shown(session: OpenSession, groups: &Groups) -> Connection {
         port: session.port.number(),
         service: session.service,
         group: group.map(|id| groups.number_for(id).0),
-        group_name: in_force.map_or(name.flatten(), |it| it.name.clone()),
+        group_name: in_force.map_or(name.flatten(), |it| it.settings.name.clone()),
         target: session.target.map(|it| it.to_string()),
         age_seconds: seconds(session.age),
         idle_seconds: seconds(session.idle),

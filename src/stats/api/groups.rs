@@ -215,7 +215,7 @@ impl Statistics {
         let found = self
             .sources
             .proxy
-            .in_force()
+            .generation()
             .groups
             .find_id(text)
             .ok()
@@ -230,7 +230,7 @@ impl Statistics {
 
     /// Returns the statistics of the group with this id, or `None` if no such group is configured.
     pub fn group(&self, id: u32) -> Option<Group> {
-        let generation = self.sources.proxy.in_force();
+        let generation = self.sources.proxy.generation();
         let group = generation.groups.get(GroupId(id))?;
         Some(self.describer(&generation)(group))
     }
@@ -238,7 +238,7 @@ impl Statistics {
     /// Returns at most `limit` groups with ids above `after`, and whether more groups follow.
     /// Groups with very many targets make a page shorter, but never empty.
     pub fn groups_page(&self, limit: usize, after: Option<u32>) -> (Vec<Group>, bool) {
-        let generation = self.sources.proxy.in_force();
+        let generation = self.sources.proxy.generation();
         let groups = generation.groups.iter();
         let mut following = groups
             .filter(|group| after.is_none_or(|after| group.id.0 > after))
@@ -362,7 +362,7 @@ impl Statistics {
         let slow_start_left = group.slow_start_left(now);
         Group {
             id: group.id.0,
-            name: group.name.clone(),
+            name: group.settings.name.clone(),
             status,
             reason: String::new(),
             weight: group.share(),
@@ -374,8 +374,11 @@ impl Statistics {
             targets_left_out: 0,
             sticks,
             connections: traffic.connections,
-            max_connections: group.max_connections,
-            places_taken: group.max_connections.map(|_| counters.slots.taken()),
+            max_connections: group.settings.max_connections,
+            places_taken: group
+                .settings
+                .max_connections
+                .map(|_| counters.slots.taken()),
             queued: counters.slots.queued(),
             connections_total: traffic.connections_total,
             bytes_in: traffic.bytes_in,
@@ -391,6 +394,7 @@ impl Statistics {
             label: group.label(),
             failing: is_failing(group, now),
             slow_start_seconds: group
+                .settings
                 .slow_start
                 .map(|_| slow_start_left.unwrap_or_default().as_secs_f64().ceil() as u64),
             standby: None,
@@ -412,6 +416,7 @@ impl Statistics {
         let since = group.counters.draining_since().unwrap_or(now);
         let lasted = now.since(since);
         let timeout_left = group
+            .settings
             .drain_timeout
             .map(|timeout| timeout.saturating_sub(lasted));
         let left = match (counts.connections, counts.sticks) {
@@ -455,7 +460,7 @@ impl Statistics {
             let ids: BTreeSet<StickId> = draining.map(|it| it.stick_id).collect();
             let now = self.sources.clock.now();
             let table = &self.sources.table;
-            let found = table.last_expiries(&ids, MAX_SEARCHED_SLOTS, now);
+            let found = table.last_remaining(&ids, MAX_SEARCHED_SLOTS, now);
             expiries.0 = Some((Instant::now(), found));
         }
         let found = expiries.0.as_ref();

@@ -127,7 +127,7 @@ pub enum HealthStatus {
 impl Statistics {
     /// Returns this node's health status, with the reasons and warnings.
     pub fn health(&self) -> Health {
-        let generation = self.sources.proxy.in_force();
+        let generation = self.sources.proxy.generation();
         let is_rejoining = self.is_rejoining();
         let raft = self.raft();
         let mut reasons = Vec::new();
@@ -223,7 +223,7 @@ impl Statistics {
         }
         let path = self.sources.config_path.as_ref();
         warnings
-            .extend(path.and_then(|it| self.file.warning(it, || self.sources.proxy.in_force())));
+            .extend(path.and_then(|it| self.file.warning(it, || self.sources.proxy.generation())));
         if let Some(error) = self.saves().last_error {
             warnings.push(format!("the last save of the stick table failed: {error}"));
         }
@@ -280,7 +280,7 @@ impl Statistics {
             RecentProblem::AcceptPaused => proxy.accept_pauses(),
             RecentProblem::LogLinesLost => crate::logging::lines_lost(),
             RecentProblem::NoSourcePort => proxy.ended(End::NoPort),
-            RecentProblem::GroupFull => proxy.ended(End::GroupFull) + proxy.ended(End::QueueFull),
+            RecentProblem::GroupFull => proxy.ended(End::GroupFull) + proxy.ended(End::Evicted),
             RecentProblem::LocalError => proxy.ended(End::LocalError),
         };
         self.recent_problems.locked().update(count, Instant::now());
@@ -476,7 +476,7 @@ fn full_services(generation: &Generation) -> Vec<String> {
 fn full_groups(generation: &Generation) -> Vec<String> {
     let has_waiting = |group: &&Group| group.counters.slots.queued() > 0;
     let line = |group: &Group| {
-        let (title, max) = (group.title(), group.max_connections.unwrap_or(0));
+        let (title, max) = (group.title(), group.settings.max_connections.unwrap_or(0));
         let queued = group.counters.slots.queued();
         format!("{title} is full (max_connections = {max}); waiting connections: {queued}")
     };

@@ -239,7 +239,7 @@ impl Statistics {
     /// Returns an overview of the node, as `/api/v1/` shows it.
     pub fn overview(&self) -> Overview {
         let sources = &self.sources;
-        let generation = sources.proxy.in_force();
+        let generation = sources.proxy.generation();
         let cluster = sources.cluster.as_ref();
         let ended = End::ALL.into_iter().zip(sources.proxy.ends());
         let failed = ended.filter(|(end, _)| end.is_refusal());
@@ -315,7 +315,7 @@ impl Statistics {
         Sticks {
             entries: counts.entries,
             max_entries: settings.max_entries as u64,
-            expiration_seconds: settings.expiration.as_secs_f64(),
+            expiration_seconds: settings.expirations.default_ms as f64 / 1000.0,
             assignments: counts.assignments,
             hits: counts.hits,
             reassignments: counts.reassignments,

@@ -83,7 +83,7 @@ impl Statistics {
         let Some(cluster) = &self.sources.cluster else {
             return Peers { peers: Vec::new() };
         };
-        let peers = &self.sources.proxy.in_force().config.peers;
+        let peers = &self.sources.proxy.generation().config.peers;
         let witnesses = peers.iter().filter(|it| it.witness);
         Peers::new(
             &cluster.stick_table.status(),
@@ -101,7 +101,7 @@ impl Statistics {
     }
 
     pub(super) fn host_names(&self) -> HostNames {
-        peer_hosts(&self.sources.proxy.in_force().config.peers)
+        peer_hosts(&self.sources.proxy.generation().config.peers)
     }
 }
 

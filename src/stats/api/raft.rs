@@ -326,9 +326,9 @@ impl Statistics {
             RaftGroup::new(&status, observed.leader_changes(), &hosts, boot_time())
         };
         let replica = cluster.node.replica();
-        let (agreed, differences) = (replica.load_agreed(), cluster.differences());
+        let (agreed, differences) = (replica.agreed(), cluster.differences());
         let mut node = ClusterNode::new(cluster.node.stats(), &agreed, &differences, &hosts);
-        let (generation, roles) = (self.sources.proxy.in_force(), replica.roles());
+        let (generation, roles) = (self.sources.proxy.generation(), replica.roles());
         for group in &mut node.agreed.groups {
             group.id = shown_number(&generation.groups, &roles, StickId(group.id)).0;
         }

@@ -56,7 +56,7 @@ pub struct ServiceSummary {
 
 impl Statistics {
     pub(in crate::stats) fn services(&self) -> Vec<ServiceSummary> {
-        let (generation, now) = (self.sources.proxy.in_force(), self.sources.clock.now());
+        let (generation, now) = (self.sources.proxy.generation(), self.sources.clock.now());
         let with_ports = generation
             .services
             .iter()
@@ -76,7 +76,7 @@ impl Statistics {
                 groups_failing: groups().filter(|it| is_failing(it, now)).count() as u64,
                 sticks: groups().map(|it| it.counters.sticks()).sum(),
                 connections: service.load.open() as u64,
-                takes_new_clients: generation.groups.unserved_in(id, ports()).is_empty(),
+                takes_new_clients: generation.groups.unserved(id, ports()).is_empty(),
             }
         }));
         rows.sort_by(|one, other| one.name.cmp(&other.name));

@@ -80,7 +80,7 @@ pub fn stick(request: &Request<'_>) -> Result<Response, Response> {
     request.expect_no_query()?;
     let key = Key::parse(request.path_parameter);
     let key = key.map_err(|error| Response::problem(400, error.to_string()))?;
-    let config = &request.statistics.sources.proxy.in_force().config;
+    let config = &request.statistics.sources.proxy.generation().config;
     let hint = if key.as_ref().parts().service.is_none() && !config.named_services().is_empty() {
         "; in a named service, a key has the form SERVICE@KEY"
     } else {
@@ -161,7 +161,7 @@ pub struct StickSelection {
 impl Statistics {
     /// Fails if a filter names a group or service that is not configured, and has left no sticks behind.
     fn check_filters(&self, selection: &StickSelection) -> Result<(), String> {
-        let generation = self.sources.proxy.in_force();
+        let generation = self.sources.proxy.generation();
         if let Some(id) = selection.group
             && let Err(unknown) = generation.groups.find(&id.to_string())
         {
@@ -201,7 +201,7 @@ impl Statistics {
             slice_bytes: SLICE_BYTES_PER_PAGE,
             slots: SLOTS_PER_PAGE,
         };
-        let generation = self.sources.proxy.in_force();
+        let generation = self.sources.proxy.generation();
         let group = selection
             .group
             .map(|id| generation.groups.stick_id_for(GroupId(id)));
@@ -247,7 +247,7 @@ impl Statistics {
     /// Returns the stick of `key`, or `None` if there is none. With `key_ipv6_prefix`, any address
     /// in the client's network finds the stick.
     pub fn stick(&self, key: Key) -> Option<Stick> {
-        let generation = self.sources.proxy.in_force();
+        let generation = self.sources.proxy.generation();
         let key = key.cut_to(generation.config.key_ipv6_prefix);
         let table = &self.sources.table;
         let entry = table.stick(key.as_ref(), self.sources.clock.now())?;
@@ -259,12 +259,12 @@ pub(super) fn shown(entry: &EntryView, groups: &Groups) -> Stick {
     let key = entry.key.as_ref().to_string();
     // The slice starts after the first slash, because the key's address part contains no slash.
     let slice = key.split_once('/').map(|(_, slice)| slice.to_owned());
-    let (parts, group) = (entry.key.as_ref().parts(), groups.of_stick(entry.group));
+    let (parts, group) = (entry.key.as_ref().parts(), groups.by_stick_id(entry.group));
     Stick {
         ip: parts
             .address
             .map_or_else(|| "*".to_owned(), |ip| ip.to_string()),
-        group_name: group.and_then(|it| it.name.clone()),
+        group_name: group.and_then(|it| it.settings.name.clone()),
         service: parts.service.map(str::to_owned),
         slice,
         key,

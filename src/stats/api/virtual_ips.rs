@@ -49,7 +49,7 @@ impl Statistics {
 
     /// Returns the virtual IPs with their holders.
     pub(super) fn virtual_ips(&self) -> BTreeMap<IpAddr, Holders> {
-        let config = &self.sources.proxy.in_force().config;
+        let config = &self.sources.proxy.generation().config;
         let addresses = configured(config);
         let applies = self.sources.cluster.is_some() && !addresses.is_empty();
         let Some(Ok(here)) = applies.then(sys::interface_addresses) else {

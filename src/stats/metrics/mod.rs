@@ -86,7 +86,7 @@ struct Snapshot {
 impl Snapshot {
     fn take(statistics: &Statistics) -> Snapshot {
         let proxy = &statistics.sources.proxy;
-        let generation = proxy.in_force();
+        let generation = proxy.generation();
         let recovered = &proxy.lasting().recovered;
         Snapshot {
             is_ready: statistics.decide_ready().ready,
@@ -127,7 +127,11 @@ impl Snapshot {
 /// of each peer.
 fn names(generation: &Generation) -> Names {
     let groups = generation.groups.iter().map(|group| {
-        let name = group.name.clone().filter(|_| !group.settings.is_numbered());
+        let name = group
+            .settings
+            .name
+            .clone()
+            .filter(|_| !group.settings.is_numbered());
         let labels = [
             ("name", name),
             ("service", group.settings.service.name.clone()),

@@ -208,7 +208,7 @@ pub(crate) fn note_groups(groups: &Groups) {
         .groups
         .locked()
         .retain(|&id, (note, counters)| {
-            if groups.of_stick(id).is_some() {
+            if groups.by_stick_id(id).is_some() {
                 return true;
             }
             Arc::make_mut(note).why_out = Some("removed from the configuration".to_owned());

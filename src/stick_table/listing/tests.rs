@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use super::*;
 use crate::stick_table::Remaining;
-use crate::stick_table::route::StickTable;
+use crate::stick_table::StickTable;
 use crate::stick_table::standalone::restore::RestoredEntry;
 use crate::stick_table::tests::fixtures::*;
 

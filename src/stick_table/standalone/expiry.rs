@@ -84,7 +84,7 @@ impl Table {
         }
         let has_more = shard
             .services
-            .first_expired(now, &shard.expirations)
+            .first_expired(now, &shard.settings.expirations)
             .is_some();
         drop(shard);
         for ((group, visits), entries) in removed {
@@ -255,7 +255,7 @@ impl Table {
 
     fn evict(&self, shard: &mut Shard, slot: u32, now: Millis, may_evict: bool) -> bool {
         let now = shard.advance(now);
-        if !shard.store[slot].is_valid(now, &shard.expirations) {
+        if !shard.store[slot].is_valid(now, &shard.settings.expirations) {
             shard.counts.expiries += 1;
             shard.store[slot].note_left(Cause::Expired);
         } else if may_evict {

@@ -55,14 +55,6 @@ impl Table {
         }
     }
 
-    /// Makes the table's own `balance` policy apply to all services, in place of their settings.
-    pub(in crate::stick_table) fn with_one_policy(self) -> Table {
-        self.balancer
-            .ignores_service_balance
-            .store(true, std::sync::atomic::Ordering::Relaxed);
-        self
-    }
-
     /// Rewrites the group id in every stick according to `new_ids`, which maps old ids to new ids.
     pub(in crate::stick_table) fn change_ids(&self, new_ids: &HashMap<StickId, StickId>) {
         let mut next = Some(Cursor::START);
@@ -147,7 +139,7 @@ fn use_at(shard: &Shard, slot: u32, now: Millis) -> Use {
         } else {
             entry.last_activity
         },
-        has_expired: !entry.is_valid(now, &shard.expirations),
+        has_expired: !entry.is_valid(now, &shard.settings.expirations),
         is_provisional: entry.state != EntryState::Active,
         is_copy: entry.flags.has(Flags::COPY),
     }

@@ -30,14 +30,13 @@ pub(super) mod shard;
 use std::ops::DerefMut;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
-use std::time::Duration;
 
 use crossbeam_utils::CachePadded;
 
 use crate::config::{Balance, ProcessSettings, StickTableFull};
 use crate::groups::{Group, GroupRegistry, Groups, StickId};
 use crate::net::address::Port;
-use crate::util::clock::{Millis, in_ms};
+use crate::util::clock::Millis;
 
 use super::balance::Balancer;
 use super::candidates::{awaits_first_checks, kept_group};
@@ -49,7 +48,7 @@ use super::{
     Standing, UsedEntry, Visits,
 };
 use crate::stick_table::history::Cause;
-use crate::stick_table::route::{Assignment, Route, StickTable};
+use crate::stick_table::{Assignment, Route, StickTable};
 use crate::util::locks::Lock;
 use entry::{EntryState, Flags};
 pub(super) use fallback::Use;
@@ -60,28 +59,27 @@ use services::Summaries;
 use shard::Shard;
 
 /// The settings of a stick table.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
-    /// How long a stick lives after its client's last activity. Rounded down to milliseconds.
-    pub expiration: Duration,
+    /// How long a stick lives after its client's last activity.
+    pub expirations: Expirations,
     /// Maximum number of sticks in the table. Sticks of UDP clients that no server has answered may
     /// exceed it.
     pub max_entries: usize,
     /// Whether a full table evicts a stick for a new client, or refuses that client. Even when set
     /// to refuse, the table evicts from a service that has more sticks than the client's service.
     pub full: StickTableFull,
-    /// The default policy that chooses the group for a new client. The `balance` setting of the
-    /// client's service overrides it.
-    pub balance: Balance,
+    /// The policy that chooses the group for every new client, in place of its service's `balance`.
+    pub forced_balance: Option<Balance>,
 }
 
 impl From<&ProcessSettings> for Settings {
     fn from(config: &ProcessSettings) -> Settings {
         Settings {
-            expiration: config.top_level().expiration,
+            expirations: config.into(),
             max_entries: config.stick_table_max_entries,
             full: config.stick_table_full,
-            balance: config.top_level().balance,
+            forced_balance: None,
         }
     }
 }
@@ -91,7 +89,7 @@ impl From<&ProcessSettings> for Settings {
 pub struct Table {
     pub(super) shards: Box<[CachePadded<ShardCell>]>,
     /// The most recently applied settings. Each shard has its own copy.
-    settings: Mutex<(Settings, Expirations)>,
+    settings: Mutex<Settings>,
     pub(super) summaries: Arc<Summaries>,
     /// Number of sticks, except those of UDP clients that no server has answered. Sticks that are
     /// about to be inserted are included.
@@ -143,12 +141,17 @@ impl Table {
         let hasher = KeyHasher::default();
         let summaries = Arc::<Summaries>::default();
         let cell = |number| {
-            let shard = Shard::new(number, hasher.clone(), settings, Arc::clone(&summaries));
+            let shard = Shard::new(
+                number,
+                hasher.clone(),
+                settings.clone(),
+                Arc::clone(&summaries),
+            );
             CachePadded::new(ShardCell(Mutex::new(shard)))
         };
         Table {
             shards: (0..SHARDS as u32).map(cell).collect(),
-            settings: Mutex::new((settings, Expirations::all(in_ms(settings.expiration)))),
+            settings: Mutex::new(settings),
             summaries,
             answered: AtomicUsize::new(0),
             unanswered: AtomicUsize::new(0),
@@ -163,28 +166,22 @@ impl Table {
     /// Applies new settings. The new `expiration` also applies to existing sticks, counted from
     /// their last activity. Lowering `max_entries` does not remove the surplus sticks, except those
     /// of UDP clients that no server has answered.
-    #[cfg(test)]
     pub fn apply(&self, settings: Settings) {
-        self.configure(settings, Expirations::all(in_ms(settings.expiration)));
-    }
-
-    /// Applies new settings, with a separate `expiration` for each service.
-    pub(crate) fn configure(&self, settings: Settings, expirations: Expirations) {
         let mut current = self.settings.locked();
         for cell in &self.shards {
-            cell.lock().apply(settings, expirations.clone());
+            cell.lock().apply(settings.clone());
         }
-        *current = (settings, expirations);
+        *current = settings;
         self.summaries.forget_unused();
     }
 
     /// Returns the table's current settings.
     pub fn settings(&self) -> Settings {
-        self.settings.locked().0
+        self.settings.locked().clone()
     }
 
     pub(super) fn expirations(&self) -> Expirations {
-        self.settings.locked().1.clone()
+        self.settings.locked().expirations.clone()
     }
 
     /// Returns the number of sticks, including expired sticks that were not removed yet.
@@ -265,7 +262,7 @@ impl Table {
             Client::Key(key) => shard.store.find(ip_hash, key),
             Client::LatestOf(ip) => shard
                 .latest(ip_hash, ip, |entry| {
-                    entry.is_valid(now, &shard.expirations)
+                    entry.is_valid(now, &shard.settings.expirations)
                         && usable(request.groups, entry.group).is_some()
                 })
                 .or_else(|| shard.store.find(ip_hash, KeyRef { ip, slice: None })),
@@ -280,7 +277,10 @@ impl Table {
         key: KeyRef<'_>,
         now: Millis,
     ) -> Option<&'g Group> {
-        let (balance, at) = (shard.settings.balance, (request.port, request.slot_in));
+        let (balance, at) = (
+            shard.settings.forced_balance,
+            (request.port, request.slot_in),
+        );
         self.balancer
             .choose_with(balance, request.groups, at, key, now)
     }
@@ -295,7 +295,7 @@ impl Table {
         now: Millis,
     ) -> Route {
         let entry = &shard.store[slot];
-        let is_valid = entry.is_valid(now, &shard.expirations);
+        let is_valid = entry.is_valid(now, &shard.settings.expirations);
         let may_move =
             matches!(request.client, Client::Key(_)) && entry.state == EntryState::Active;
         let (client, state) = ((request.port, entry.key()), (entry.open == 0, may_move));
@@ -352,7 +352,7 @@ impl Table {
         let is_dead = is_server_fault
             && request
                 .groups
-                .of_stick(failed.group)
+                .by_stick_id(failed.group)
                 .is_some_and(|it| it.state().is_out_by_checks());
         let Some(slot) = shard.current(failed.stick) else {
             return match is_dead {
@@ -367,7 +367,7 @@ impl Table {
         // An open connection shows that the server still works for this client.
         let has_lost_its_server = is_dead && entry.open == 0;
         if is_its_own || has_lost_its_server {
-            let (balance, key) = (shard.settings.balance, entry.key());
+            let (balance, key) = (shard.settings.forced_balance, entry.key());
             let next = self
                 .balancer
                 .choose(balance, request.groups, request.port, key, tried, now);
@@ -401,7 +401,7 @@ impl Table {
         let entry = &shard.store[slot];
         let group = usable(request.groups, entry.group)
             .filter(|group| group.serves(request.port) && !tried.contains(&group.stick_id))?;
-        if !entry.is_valid(now, &shard.expirations) {
+        if !entry.is_valid(now, &shard.settings.expirations) {
             return None;
         }
         shard.join(slot);
@@ -452,7 +452,7 @@ impl StickTable for Table {
         };
         let visits = Visits::first_at(request.port);
         if !self.reserve(visits, shard.settings.max_entries) {
-            let settings = shard.settings;
+            let settings = shard.settings.clone();
             drop(shard); // unlock first, because `make_room` locks other shards
             let has_room = self.make_room(key.ip.service(), visits, now, &settings);
             shard = cell.lock();
@@ -532,9 +532,10 @@ impl StickTable for Table {
             return Err(Stale);
         }
         let is_first_answer = self.recount(&mut shard, slot, |shard| shard.open(slot, now));
-        let (settings, service) = (shard.settings, shard.store[slot].ip.service());
+        let service = shard.store[slot].ip.service();
+        let settings = is_first_answer.then(|| shard.settings.clone());
         self.unlock_and_wake_saver(shard);
-        if is_first_answer {
+        if let Some(settings) = settings {
             self.make_room_for_answered(service, now, &settings);
         }
         Ok(())
@@ -644,7 +645,7 @@ impl StickTable for Table {
 
 /// Returns the group that sticks refer to by `id`, unless that group was removed or is Disabled.
 fn usable(groups: &Groups, id: StickId) -> Option<&Group> {
-    let group = groups.of_stick(id);
+    let group = groups.by_stick_id(id);
     group.filter(|group| group.status().is_usable())
 }
 

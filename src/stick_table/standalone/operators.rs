@@ -21,11 +21,11 @@ impl Table {
         let (mut shard, ip_hash) = self.lock_address(key.ip);
         let now = shard.advance(now);
         let slot = shard.store.find(ip_hash, key)?;
-        let expirations = shard.expirations.clone();
+        let expirations = shard.settings.expirations.clone();
         let entry = &shard.store[slot];
         let removed = entry.view(&Moment { now, expirations });
         // Count an expired `Active` stick as an expiry here; `discard` counts only `Lapsed` sticks.
-        if entry.state == EntryState::Active && !entry.is_valid(now, &shard.expirations) {
+        if entry.state == EntryState::Active && !entry.is_valid(now, &shard.settings.expirations) {
             shard.counts.expiries += 1;
         }
         self.discard(&mut shard, slot);
@@ -83,7 +83,7 @@ impl Table {
     pub(crate) fn import(&self, stick: &ImportedStick, now: Millis) -> Result<(), NotImported> {
         let (key, group, visits) = (stick.key.as_ref(), stick.group, Visits::Regular);
         let (mut shard, ip_hash) = self.lock_address(key.ip);
-        let expiration = shard.expirations.of(key.ip.service());
+        let expiration = shard.settings.expirations.of(key.ip.service());
         let activity =
             shard.advance(now) - expiration.saturating_sub(Duration::from_millis(stick.left_ms));
         if let Some(slot) = shard.store.find(ip_hash, key) {
@@ -162,7 +162,7 @@ mod tests {
         fn imported_sticks_expire_in_time_whatever_their_order(
             lines in proptest::collection::vec((0..30, 0..2_u32, 1..60_u64), 0..80)
         ) {
-            let settings = Settings { expiration: Duration::from_millis(50), ..crate::stick_table::tests::fixtures::settings() };
+            let settings = Settings { expirations: crate::stick_table::Expirations::all(50), ..crate::stick_table::tests::fixtures::settings() };
             let (table, start) = (Table::new(settings, crate::groups::GroupRegistry::new(1).into()), Millis(1_000));
             let mut expected = std::collections::HashMap::new();
             for (client, group, left_ms) in lines {

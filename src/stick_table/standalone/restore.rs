@@ -56,9 +56,11 @@ impl Table {
             }
             let spent = match entry.remaining {
                 Remaining::Full => Duration::ZERO,
-                Remaining::Left(left) => {
-                    shard.expirations.of(key.ip.service()).saturating_sub(left)
-                }
+                Remaining::Left(left) => shard
+                    .settings
+                    .expirations
+                    .of(key.ip.service())
+                    .saturating_sub(left),
             };
             shard.restore(ip_hash, key, entry.group, visits, now - spent);
             self.group_counts.add(entry.group, 1);
@@ -87,7 +89,7 @@ fn in_eviction_order(mut entries: Vec<RestoredEntry>) -> impl Iterator<Item = Re
 mod tests {
     use super::*;
     use crate::stick_table::Settings;
-    use crate::stick_table::route::StickTable;
+    use crate::stick_table::StickTable;
     use crate::stick_table::tests::fixtures::*;
 
     fn entry(number: u32, group: u32, remaining: Remaining) -> RestoredEntry {

@@ -11,8 +11,8 @@ use crate::stick_table::counts::Counts;
 use crate::stick_table::history::Cause;
 use crate::stick_table::listing::{self, ListedEntry};
 use crate::stick_table::store::{KeyHasher, NO_SLOT, SHARDS, SLOTS_PER_LOCK, Store, StoredEntry};
-use crate::stick_table::{ClientIp, EntryRef, Expirations, Key, KeyRef, Settings, Silence, Visits};
-use crate::util::clock::{Millis, in_ms};
+use crate::stick_table::{ClientIp, EntryRef, Key, KeyRef, Settings, Silence, Visits};
+use crate::util::clock::Millis;
 
 use super::entry::{Entry, EntryState, Flags, SliceKey};
 use super::lists::RoutedLists;
@@ -29,7 +29,6 @@ pub(in crate::stick_table) struct Shard {
     pub changes: u64,
     /// A copy of the table's settings, so that routing needs no lock besides the shard's.
     pub settings: Settings,
-    pub expirations: Expirations,
     /// The storage slots of sticks that still have to be written to the journal, in the order in
     /// which they were queued.
     pub journal_queue: VecDeque<u32>,
@@ -67,7 +66,6 @@ impl Shard {
         Shard {
             store: Store::new(hasher),
             services: Services::new(number as usize, summaries),
-            expirations: Expirations::all(in_ms(settings.expiration)),
             counts: Counts::default(),
             changes: 0,
             settings,
@@ -84,8 +82,8 @@ impl Shard {
         }
     }
 
-    pub fn apply(&mut self, settings: Settings, expirations: Expirations) {
-        (self.settings, self.expirations) = (settings, expirations);
+    pub fn apply(&mut self, settings: Settings) {
+        self.settings = settings;
         self.services.forget_unused();
         self.changes += 1;
     }
@@ -161,7 +159,7 @@ impl Shard {
         self.leave_idle_list(slot);
         let version = self.take_version();
         let entry = &mut self.store[slot];
-        if !entry.is_valid(now, &self.expirations) {
+        if !entry.is_valid(now, &self.settings.expirations) {
             // Treat the client of an expired stick as new, but never raise its eviction rank. Only
             // a server's answer may lift a client out of `Visits::Unanswered`.
             entry.visits = entry.visits.min(first);
@@ -343,7 +341,7 @@ impl Shard {
             // The last session has ended for a UDP client that no server has answered. Use the
             // current time as its last activity, so that the stick goes to the end of the sorted
             // idle list.
-            if entry.is_valid(self.latest_now, &self.expirations) {
+            if entry.is_valid(self.latest_now, &self.settings.expirations) {
                 entry.last_activity = self.latest_now;
                 self.services.push_idle(&mut self.store, slot);
                 self.note_change(slot);
@@ -392,7 +390,9 @@ impl Shard {
     /// Removes one idle stick that has expired. If connects are in progress on that stick, marks it
     /// as `Lapsed` instead. Returns `None` if no stick has expired.
     pub fn expire_first(&mut self, now: Millis) -> Option<Expired> {
-        let slot = self.services.first_expired(now, &self.expirations)?;
+        let slot = self
+            .services
+            .first_expired(now, &self.settings.expirations)?;
         if self.store[slot].connecting == 0 {
             self.counts.expiries += 1;
             let entry = self.remove(slot);

@@ -16,7 +16,7 @@ const NOW: Millis = Millis(1_000_000);
 
 fn choose(balancer: &Balancer, policy: Balance, groups: &Groups, number: u32) -> Option<u32> {
     balancer
-        .choose(policy, groups, PORT, key(number), &[], NOW)
+        .choose(Some(policy), groups, PORT, key(number), &[], NOW)
         .map(|group| group.id.0)
 }
 
@@ -70,8 +70,11 @@ fn a_connection_with_a_slot_gets_that_group_if_it_takes_new_keys() {
     let cluster = Cluster::new();
     let groups = cluster.groups([up(1), up(2), up(3).backup(), up(4).status(Status::Draining)]);
     let choose = |place: Option<u32>| {
-        let (balancer, at) = (Balancer::default(), (PORT, place.map(GroupId)));
-        let chosen = balancer.choose_with(Balance::LeastSticks, &groups, at, key(1), Millis(0));
+        let (balancer, at) = (
+            Balancer::default(),
+            (PORT, place.map(|it| StickId::same_as(GroupId(it)))),
+        );
+        let chosen = balancer.choose_with(None, &groups, at, key(1), Millis(0));
         chosen.unwrap().id.0
     };
     let places = [None, Some(1), Some(2), Some(3), Some(4), Some(9)];
@@ -130,7 +133,7 @@ fn backups_take_keys_only_without_another_candidate() {
     let balancer = Balancer::default();
     let choose = |groups: &Groups, tried: &[StickId]| {
         balancer
-            .choose(Balance::LeastSticks, groups, PORT, key(1), tried, NOW)
+            .choose(Some(Balance::LeastSticks), groups, PORT, key(1), tried, NOW)
             .map(|group| group.id.0)
     };
     let ordinary = cluster.groups([up(1).backup(), up(2)]);

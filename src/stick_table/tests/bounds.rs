@@ -2,7 +2,7 @@
 
 use super::fixtures::*;
 use crate::config::StickTableFull;
-use crate::stick_table::route::StickTable;
+use crate::stick_table::StickTable;
 use crate::stick_table::{Refusal, Settings};
 
 #[test]

@@ -58,7 +58,8 @@ impl File {
     /// Lets the balancer choose for a client, and returns whether the client gets group 0.
     fn sends_to_first(&self, address: &str, second: u64) -> bool {
         let (key, policy) = (client(address, None), Balance::LeastSticks);
-        let chosen = Balancer::default().choose(policy, &self.0.groups, PORT, key, &[], at(second));
+        let chosen =
+            Balancer::default().choose(Some(policy), &self.0.groups, PORT, key, &[], at(second));
         chosen.unwrap().id == GroupId(0)
     }
 

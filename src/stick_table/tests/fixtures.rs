@@ -3,18 +3,15 @@
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, LazyLock};
-use std::time::Duration;
 
-use crate::config::{
-    BackupRank, Balance, GroupId, GroupSettings, ProcessSettings, StickTableFull, valid,
-};
+use crate::config::{BackupRank, GroupId, GroupSettings, ProcessSettings, StickTableFull, valid};
 use crate::groups::{Group, GroupRegistry, Groups, SharedStatus, Status, StickId, Target};
 use crate::net::address::Port;
 use crate::util::clock::Millis;
 
 pub(in crate::stick_table) use crate::stick_table::listing::Sharded;
-use crate::stick_table::route::{Assignment, Route, StickTable};
 use crate::stick_table::store::shard_of;
+use crate::stick_table::{Assignment, Expirations, Route, StickTable};
 use crate::stick_table::{
     Client, ClientIp, KeyRef, Refusal, RouteRequest, Settings, Table, Ticket, Visits,
 };
@@ -105,7 +102,7 @@ impl Cluster {
             Target::fixed(config.id, SocketAddr::from(([127, 0, 0, 1], port.number())))
         };
         let targets = wanted.ports.iter().map(|&port| (port, address(port)));
-        Group::configured_by(
+        Group::new(
             &config,
             crate::groups::Targets::of_ports(targets.collect()),
             self.registry.counters_of(StickId(wanted.id)),
@@ -129,10 +126,10 @@ impl Cluster {
 /// and new clients go to the group with the fewest sticks.
 pub fn settings() -> Settings {
     Settings {
-        expiration: Duration::from_secs(10),
+        expirations: Expirations::all(10_000),
         max_entries: 1_000_000,
         full: StickTableFull::Refuse,
-        balance: Balance::LeastSticks,
+        forced_balance: None,
     }
 }
 

@@ -1,12 +1,10 @@
 //! Tests of a stick's life cycle, with one test for each guarantee.
 
-use std::time::Duration;
-
 use crate::groups::{Groups, Status, StickId};
 use crate::util::clock::Millis;
 
 use super::fixtures::*;
-use crate::stick_table::route::{Assignment, Route, StickTable};
+use crate::stick_table::{Assignment, Expirations, Route, StickTable};
 use crate::stick_table::{Client, Refusal, RouteRequest, Settings, Stale, Table};
 
 /// The table's result for a failed connect if the client may not move to another group.
@@ -330,13 +328,13 @@ fn a_new_expiration_applies_to_existing_entries() {
     let groups = cluster.groups([up(1)]);
     visit(&table, key(1), &groups, second(0));
     table.apply(Settings {
-        expiration: Duration::from_secs(100),
+        expirations: Expirations::all(100_000),
         ..settings()
     });
     assert_eq!(table.sweep(second(50)), 0);
     assert!(!visit(&table, key(1), &groups, second(50)).created);
     table.apply(Settings {
-        expiration: Duration::from_secs(5),
+        expirations: Expirations::all(5_000),
         ..settings()
     });
     assert!(route(&table, key(1), &groups, second(55)).created);
@@ -401,7 +399,7 @@ fn a_late_clock_reading_does_not_disorder_the_shard() {
 /// Returns groups 1 and 2. A failing health check has set group 1 to Draining.
 fn first_fails(cluster: &Cluster) -> Groups {
     let groups = cluster.groups([up(1), up(2)]);
-    let first = groups.of_stick(StickId(1)).unwrap();
+    let first = groups.by_stick_id(StickId(1)).unwrap();
     first.health.set(Status::Draining, "a check fails");
     groups
 }
@@ -430,14 +428,14 @@ fn only_a_failing_check_lets_a_known_client_change_its_group() {
     let operator = |status| {
         move |groups: &Groups| {
             groups
-                .of_stick(StickId(1))
+                .by_stick_id(StickId(1))
                 .unwrap()
                 .status_override
                 .set(Some(status))
         }
     };
     let check = |groups: &Groups| {
-        let first = groups.of_stick(StickId(1)).unwrap();
+        let first = groups.by_stick_id(StickId(1)).unwrap();
         first.health.set(Status::Draining, "a check fails");
     };
     let drain = operator(Status::Draining);
@@ -511,7 +509,7 @@ fn connections_that_fail_together_move_to_one_group() {
     visit(&table, key(1), &cluster.groups([up(1)]), second(0));
     let groups = cluster.groups([up(1), up(2), up(3)]);
     groups
-        .of_stick(StickId(1))
+        .by_stick_id(StickId(1))
         .unwrap()
         .health
         .set(Status::Draining, "a check fails");
@@ -536,14 +534,14 @@ fn without_another_group_a_known_client_keeps_its_own() {
     let groups = cluster.groups([up(1)]);
     visit(&table, key(1), &groups, second(0));
     groups
-        .of_stick(StickId(1))
+        .by_stick_id(StickId(1))
         .unwrap()
         .health
         .set(Status::Draining, "a check fails");
     let known = route(&table, key(1), &groups, second(1));
     assert_eq!(fail(&table, &groups, known, &[1], second(1)), KEEPS_GROUP);
     groups
-        .of_stick(StickId(1))
+        .by_stick_id(StickId(1))
         .unwrap()
         .health
         .set(Status::Up, "");

@@ -3,7 +3,7 @@
 use super::fixtures::*;
 use crate::config::StickTableFull;
 use crate::stick_table::Settings;
-use crate::stick_table::route::{Route, StickTable};
+use crate::stick_table::{Route, StickTable};
 
 /// After all connections have ended and all sticks have expired, the table and the groups' counters
 /// must be empty.

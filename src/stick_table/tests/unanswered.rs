@@ -4,8 +4,8 @@
 use super::fixtures::*;
 use crate::config::StickTableFull;
 use crate::groups::{Groups, Status, StickId};
-use crate::stick_table::route::{Route, StickTable};
 use crate::stick_table::{Refusal, Settings, Silence, Table, TableCopy, UsedEntry, Visits};
+use crate::stick_table::{Route, StickTable};
 
 const POLICIES: [StickTableFull; 2] = [StickTableFull::Refuse, StickTableFull::Evict];
 

@@ -23,7 +23,7 @@ use crate::util::event_log::EventKind;
 
 impl Supervisor {
     pub(super) fn import(&self, step: &ImportStep, reply: Reply) {
-        let generation = self.proxy.in_force();
+        let generation = self.proxy.generation();
         let answer = match step {
             ImportStep::Match { servers, service } => servers::find_groups(
                 &generation,

@@ -96,7 +96,7 @@ fn best<S: Ord + Copy, T>(items: impl Iterator<Item = (S, T)>) -> Vec<(S, T)> {
 }
 
 fn fit(group: &Group, server: &ForeignServer) -> Option<Fit> {
-    let has_name = group.name.as_ref() == Some(&server.name);
+    let has_name = group.settings.name.as_ref() == Some(&server.name);
     let is_there = match (server.ip, server.host.as_deref()) {
         (None, None) => has_name,
         (ip, host) => group.is_at(host.unwrap_or(""), ip.as_slice()),

@@ -271,7 +271,7 @@ impl Supervisor {
             self.rebalance = Some(run);
             return;
         }
-        let (text, mut lines) = run.report(&self.proxy.in_force().groups, self.clock.now());
+        let (text, mut lines) = run.report(&self.proxy.generation().groups, self.clock.now());
         if !run.options.dry_run {
             let event = format!("sticks rebalance: {text}");
             log::info!("{event}");
@@ -286,7 +286,7 @@ impl Supervisor {
         options: &Rebalance,
         chosen: Option<&ChosenGroups>,
     ) -> Result<Run, String> {
-        let generation = self.proxy.in_force();
+        let generation = self.proxy.generation();
         let chosen = chosen.map(|it| it.find(&generation.groups)).transpose()?;
         let has_chosen_group = |service: ServiceId| {
             chosen
@@ -381,7 +381,7 @@ impl Supervisor {
 
     fn make_plan(&self, run: &mut Run) -> Result<(), String> {
         self.await_reports(run)?;
-        let generation = self.proxy.in_force();
+        let generation = self.proxy.generation();
         let table = self.mode.table_reader();
         let now = self.clock.now();
         let (mut clients, mut next) = (HashMap::<_, Vec<_>>::new(), Some(Cursor::START));
@@ -420,7 +420,7 @@ impl Supervisor {
     /// Moves the next idle clients of the plan, or one connected client. Returns the pause before the
     /// next step.
     fn move_some(&self, run: &mut Run) -> Result<Duration, String> {
-        if run.planned_for != run.circumstances(&self.proxy.in_force()) {
+        if run.planned_for != run.circumstances(&self.proxy.generation()) {
             self.make_plan(run)?;
         }
         let next = run
@@ -468,7 +468,7 @@ impl Supervisor {
     /// Takes the next `count` moves out of the plan. Returns those that are still right, with the
     /// current state of their clients.
     fn next_moves(&self, run: &mut Run, count: usize) -> Vec<Move> {
-        let generation = self.proxy.in_force();
+        let generation = self.proxy.generation();
         let table = self.mode.table_reader();
         let now = self.clock.now();
         let (groups, mut receives) = (&generation.groups, HashMap::new());
@@ -484,7 +484,7 @@ impl Supervisor {
                 let client = run.client(stick, groups).filter(|it| it.may_move)?;
                 let is_able = || {
                     groups
-                        .of_stick(to)
+                        .by_stick_id(to)
                         .is_some_and(|it| run.receivers.obstacle(it, now).is_none())
                 };
                 receives
@@ -498,7 +498,7 @@ impl Supervisor {
     }
 
     fn move_idle(&self, run: &mut Run, moves: Vec<Move>) -> Result<(), String> {
-        let generation = self.proxy.in_force();
+        let generation = self.proxy.generation();
         let sticks = Vec::from_iter(moves.iter().map(|Move { client, to, .. }| {
             let expiration = generation
                 .groups

@@ -167,6 +167,7 @@ fn load_of<'g>(group: &'g Group, clients: &HashMap<StickId, Vec<Client>>) -> (St
     // The sticks also show the connections through other nodes, which this node's slots do not.
     let open = own.iter().map(|it| u64::from(it.connections)).sum();
     let room = group
+        .settings
         .max_connections
         .unwrap_or(u64::MAX)
         .saturating_sub(open);

@@ -1,14 +1,13 @@
 //! This version reads the messages that released versions send. `tests/upgrade/format.rs` records them.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use serde_json::Value;
 
 use super::{FromNew, FromOld};
-use crate::config::{Balance, StickTableFull};
+use crate::config::StickTableFull;
 use crate::groups::GroupRegistry;
-use crate::stick_table::{Key, Settings, Table, TableCopy};
+use crate::stick_table::{Expirations, Key, Settings, Table, TableCopy};
 use crate::util::clock::Millis;
 
 /// Whether `read` has every value of `sent`. It may have further fields.
@@ -39,10 +38,10 @@ fn every_value_of_format_1_is_read() {
         }
     }
     let settings = Settings {
-        expiration: Duration::from_secs(60),
+        expirations: Expirations::all(60_000),
         max_entries: 9,
         full: StickTableFull::Evict,
-        balance: Balance::LeastSticks,
+        forced_balance: None,
     };
     let table = Table::new(settings, Arc::new(GroupRegistry::new(1)));
     table.apply_copy(copy);

@@ -1,4 +1,4 @@
-//! The steps of an upgrade in the new process. `Supervisor::launch` calls them instead of opening
+//! The steps of an upgrade in the new process. `Supervisor::start` calls them instead of opening
 //! ports and reading the saved state.
 
 use std::fs::{self, File};
@@ -315,7 +315,7 @@ impl OldProcess {
         }
         proxy.take_over(shared);
         event_log.take_over(events);
-        let mut adoption = Adoption::begin(proxy);
+        let mut adoption = Adoption::new(proxy);
         loop {
             match self.channel.receive()? {
                 (FromOld::Sessions(some), attached) => adoption.add(some, attached)?,

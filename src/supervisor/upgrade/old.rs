@@ -260,7 +260,7 @@ impl Supervisor {
     /// Sends the new process the state that can be copied while the proxy is still relaying: this
     /// process's description, the listeners, and a standalone node's sticks.
     fn send_copy(&self, channel: &Channel) -> io::Result<()> {
-        let generation = self.proxy.in_force();
+        let generation = self.proxy.generation();
         let (config, workers) = (&generation.config, self.proxy.workers());
         let node = self.mode.cluster().map(|cluster| cluster.id().to_string());
         let known = |host: String| {
@@ -335,7 +335,7 @@ impl Supervisor {
 
         crate::stick_table::history::flush();
         let stop_time = {
-            let config = &self.proxy.in_force().config;
+            let config = &self.proxy.generation().config;
             config.shutdown_delay + config.shutdown_grace
         };
         // Close this process's copies of the sockets first. A socket that the new process closes

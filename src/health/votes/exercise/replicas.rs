@@ -181,7 +181,7 @@ fn check_rules(before: &VoteState, after: &VoteState) {
 impl Replica {
     /// Creates a replica that has applied no log entry yet.
     pub fn new() -> Replica {
-        let shared = SharedVotes::new(NodeId(1));
+        let shared = SharedVotes::new(NodeId(1), Default::default());
         Replica {
             machine: machine(&shared),
             shared,

@@ -102,8 +102,8 @@ fn many_checks_are_reported_in_several_commands() {
 fn live(votes: &Votes, led_ms: u64, silent_ms: &[(u64, Option<u64>)]) -> BTreeSet<NodeId> {
     let mut liveness = Liveness::default();
     let silent = || silent_ms.iter().map(|&(node, ms)| (NodeId(node), ms));
-    liveness.advance(Millis(0), silent());
-    liveness.advance(Millis(led_ms), silent());
+    liveness.update(Millis(0), silent());
+    liveness.update(Millis(led_ms), silent());
     live_members(&votes.0, THIS_NODE, &liveness)
 }
 

@@ -85,7 +85,7 @@ impl VoteLog for Log {
 #[test]
 fn a_new_process_keeps_the_offer_while_it_reads_older_entries_of_the_log() {
     let (votes, offers) = one_offer();
-    let shared = SharedVotes::new(NodeId(1));
+    let shared = SharedVotes::new(NodeId(1), Default::default());
     let checks = Arc::new(SharedChecks::new(Checks::default()));
     let mut voter = Voter::new(shared.clone(), BOOT + 1, checks, Arc::new(|_, _, _| ()));
     let steps = [(Votes::all_passing(3).0, false), (votes.0.clone(), true)];

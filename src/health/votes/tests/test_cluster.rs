@@ -118,7 +118,7 @@ impl Cluster {
     /// Starts the node with this index. The node's files are kept from its earlier runs.
     pub fn run(&mut self, number: usize) {
         let raft_config = self.raft_config(number);
-        let votes = SharedVotes::new(raft_config.node);
+        let votes = SharedVotes::new(raft_config.node, Default::default());
         let shared = votes.clone();
         let make = Box::new(move || machine(&shared));
         let handle = driver::start(

@@ -22,7 +22,7 @@ use crate::proxy::sockets::direction::{BUFFER_BYTES, Flow};
 use crate::proxy::sockets::pace::UNPACED_READ;
 use crate::proxy::sockets::stream::Watch;
 use crate::proxy::worker::Context;
-use crate::stick_table::route::Assignment;
+use crate::stick_table::Assignment;
 use crate::util::counted;
 
 /// The maximum time from accept until the PROXY protocol header is complete.

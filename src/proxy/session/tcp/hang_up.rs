@@ -17,7 +17,7 @@ use crate::logging::RateLimit;
 use crate::proxy::End;
 use crate::proxy::session::{Session, Side, State};
 use crate::proxy::worker::Context;
-use crate::stick_table::route::StickTable;
+use crate::stick_table::StickTable;
 use crate::stick_table::{EntryRef, first_choice};
 
 /// The age of a connection until which a close by the server can be a hang-up. The connection's timer

@@ -37,7 +37,7 @@ use crate::proxy::upstream::Upstream;
 use crate::proxy::worker::Context;
 use crate::proxy::worker::arena::{SessionId, Subject};
 use crate::stick_table::EntryRef;
-use crate::stick_table::route::StickTable;
+use crate::stick_table::StickTable;
 use crate::util::clock::Millis;
 
 use flush::Wait;
@@ -152,7 +152,7 @@ impl Session<Tcp> {
     /// service that has fewer connections.
     pub fn evict(&mut self, cx: &mut Context) -> Step {
         let why = "max_connections is reached, and a service with fewer connections needs the room";
-        Err(self.refuse_because(cx, End::QueueFull, &why))
+        Err(self.refuse_because(cx, End::Evicted, &why))
     }
 
     pub(super) fn record(&self) -> Option<Record> {

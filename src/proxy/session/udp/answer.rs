@@ -17,7 +17,7 @@ use crate::proxy::End;
 use crate::proxy::session::{Session, State, Step, Transport};
 use crate::proxy::sockets::datagrams::{BATCH, Receiver};
 use crate::proxy::worker::Context;
-use crate::stick_table::route::StickTable;
+use crate::stick_table::StickTable;
 
 /// How long a session waits after an ICMP error for further errors about the other datagrams that
 /// it has sent.

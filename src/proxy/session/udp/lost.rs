@@ -14,7 +14,7 @@ use crate::proxy::sockets::stream::Stream;
 use crate::proxy::sockets::{source_port, transparent};
 use crate::proxy::udp::{Flow, LocalPort, Tag, connect_bound};
 use crate::proxy::worker::Context;
-use crate::stick_table::route::Assignment;
+use crate::stick_table::Assignment;
 
 /// Keys that are longer than this when encoded are not listed, so their sessions cannot continue.
 const MAX_KEY_BYTES: usize = 4096;

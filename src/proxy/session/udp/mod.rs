@@ -41,7 +41,7 @@ use crate::proxy::upstream::Upstream;
 use crate::proxy::worker::Context;
 use crate::proxy::worker::arena::SessionId;
 use crate::stick_table::EntryRef;
-use crate::stick_table::route::{Assignment, StickTable};
+use crate::stick_table::{Assignment, StickTable};
 use crate::util::clock::Millis;
 
 pub use handover::HandedUdpClient;
@@ -251,7 +251,7 @@ impl Session<Udp> {
         }
         (self.target, self.tried, self.transport.asked) = Default::default();
         self.view = self.generation_in_force(cx);
-        if self.view.groups.of_stick(group).is_none() {
+        if self.view.groups.by_stick_id(group).is_none() {
             return self.route(cx); // a reload has just removed the group
         }
         self.connect(cx, Assignment::without_entry(group))

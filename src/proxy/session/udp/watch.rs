@@ -18,7 +18,7 @@ use crate::proxy::decide::flow::{Exchange, Failing, Flow, FlowStep, POLL, is_rec
 use crate::proxy::session::{Session, Step, Transport};
 use crate::proxy::udp::Tag;
 use crate::proxy::worker::Context;
-use crate::stick_table::route::StickTable;
+use crate::stick_table::StickTable;
 use crate::util::clock::Millis;
 
 /// The upper limit of `udp_timeout` during shutdown. It also applies to a session that balances
@@ -33,7 +33,9 @@ impl Session<Udp> {
     /// Returns the `udp_timeout` of the session's group, or else of its service.
     /// A reload does not change the `udp_timeout` of an open session, but an upgrade does.
     pub(super) fn udp_timeout(&self) -> Duration {
-        let of_group = self.assigned_group().and_then(|group| group.udp_timeout);
+        let of_group = self
+            .assigned_group()
+            .and_then(|group| group.settings.udp_timeout);
         of_group.unwrap_or(self.config().udp_timeout)
     }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use tcpffee_raft::ids::NodeId;
 
 use super::*;
-use crate::config::{Balance, StickTableFull};
+use crate::config::StickTableFull;
 use crate::groups::StickId;
 use crate::stick_table::replicated;
 use crate::stick_table::replicated::node::Policy;
@@ -70,7 +70,6 @@ pub(in super::super) fn serving_node() -> NodeStats {
         has_lost_quorum: false,
         rejected: None,
         policy: Policy {
-            balance: Balance::LeastSticks,
             no_quorum: NoQuorum::Assign,
             no_quorum_after_ms: 3_000,
             connect_timeout_ms: 5_000,

@@ -78,7 +78,7 @@ pub(super) fn about(end: End) -> Option<&'static str> {
         ClientRate => {
             "raise max_new_connections_per_second_per_client; many users may share this address"
         }
-        GroupFull | QueueFull => "raise max_connections, or add a server",
+        GroupFull | Evicted => "raise max_connections, or add a server",
         IdleTimeout => "raise idle_timeout, or have the client send keep-alives",
         HalfClosedTimeout => "raise half_closed_timeout",
         UdpDisplaced => {

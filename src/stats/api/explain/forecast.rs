@@ -12,7 +12,7 @@ use crate::proxy::End;
 use crate::proxy::generation::Generation;
 use crate::proxy::service::Service;
 use crate::stats::api::Sources;
-use crate::stick_table::route::StickTable;
+use crate::stick_table::StickTable;
 use crate::stick_table::{AddressFilter, Key, KeyRef};
 use crate::util::listed;
 

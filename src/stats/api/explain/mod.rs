@@ -142,7 +142,7 @@ impl Statistics {
         &self,
         query: &ExplainQuery,
     ) -> Result<Explanation, String> {
-        let (proxy, generation) = (&self.sources.proxy, self.sources.proxy.in_force());
+        let (proxy, generation) = (&self.sources.proxy, self.sources.proxy.generation());
         let question = Question::parse(query, &generation, self.sources.key_type)?;
         let mut notes = Vec::new();
         let open = proxy.sessions(&question.selection(), Cursor::START, MAX_SESSIONS);

@@ -8,9 +8,9 @@ use crate::groups::{Group, Status};
 use crate::net::address::Port;
 use crate::proxy::End;
 use crate::stats::api::health::shown_status;
+use crate::stick_table::StickTable;
 use crate::stick_table::listing::EntryView;
 use crate::stick_table::replicated::node::differing_files::Obstacle;
-use crate::stick_table::route::StickTable;
 use crate::stick_table::{
     KeyRef, awaits_first_checks, candidates_for, evictable, exclusions, is_refused_strictly,
     kept_group, possible_groups, why_no_group,
@@ -48,13 +48,13 @@ impl Forecaster<'_> {
             return self.stay(forecast, stick, group, port);
         }
         if let Some(cluster) = self.cluster()
-            && groups.of_stick(stick.group).is_none()
+            && groups.by_stick_id(stick.group).is_none()
             && cluster.node.is_served(stick.group, groups)
         {
             return self.leave_missing(forecast, cluster, stick, port);
         }
         let leaves = |group: &Group, why| format!("it leaves {}, {why}", group.title());
-        forecast.note(match groups.of_stick(stick.group) {
+        forecast.note(match groups.by_stick_id(stick.group) {
             None => "the group of its stick is no longer configured".to_owned(),
             Some(it) if !it.status().is_usable() => {
                 format!("its stick has {}", self.with_status(it))
@@ -272,7 +272,7 @@ impl Forecaster<'_> {
 
     fn take_slot(&self, forecast: &mut Forecast, group: &Group) {
         let slots = &group.counters.slots;
-        if let Some(max) = group.max_connections.filter(|_| !slots.has_room()) {
+        if let Some(max) = group.settings.max_connections.filter(|_| !slots.has_room()) {
             let line = format!(
                 "{} is full (max_connections = {max}), with {} in its queue",
                 group.title(),

@@ -220,7 +220,7 @@ impl<'a> Rig<'a> {
             event_log: Arc::default(),
             watched_loops: Default::default(),
         };
-        let proxy = Proxy::open(config, parts, all_up(), &|_| Vec::new()).unwrap();
+        let proxy = Proxy::start(config, parts, all_up(), &|_| Vec::new()).unwrap();
         proxy.resume();
         let sources = Sources {
             clock,
@@ -266,7 +266,7 @@ impl<'a> Rig<'a> {
     }
 
     fn forecast(&self, client: SocketAddr, port: u16) -> Forecast {
-        let generation = self.proxy.in_force();
+        let generation = self.proxy.generation();
         let query = ExplainQuery {
             client: client.to_string(),
             port: Some(port.to_string()),
@@ -293,8 +293,8 @@ impl<'a> Rig<'a> {
         let Some((id, _)) = session.group else {
             return Some(Fate::AwaitsChecks);
         };
-        let generation = self.proxy.in_force();
-        let group = generation.groups.of_stick(id).unwrap();
+        let generation = self.proxy.generation();
+        let group = generation.groups.by_stick_id(id).unwrap();
         match session.target {
             Some(_) => Some(Fate::Connected(group.label())),
             None => (group.counters.slots.queued() > 0).then(|| Fate::Queued(group.label())),
@@ -302,7 +302,7 @@ impl<'a> Rig<'a> {
     }
 
     fn change(&self, id: GroupId, change: Change) {
-        let (generation, now) = (self.proxy.in_force(), self.sources.clock.now());
+        let (generation, now) = (self.proxy.generation(), self.sources.clock.now());
         let Some(group) = generation.groups.get(id) else {
             return;
         };
@@ -348,7 +348,9 @@ impl<'a> Rig<'a> {
                 Step::Reload(file) => {
                     let config = settings(self.block, self.address, &file);
                     self.table.apply((&config).into());
-                    self.proxy.apply(config, all_up(), &|_| Vec::new()).unwrap();
+                    self.proxy
+                        .reload(config, all_up(), &|_| Vec::new())
+                        .unwrap();
                     self.sessions();
                 }
             }

@@ -73,7 +73,7 @@ impl VoterContact {
 }
 
 pub(super) fn read(sources: &Sources, voter_contact: &mut VoterContact) -> Facts {
-    let generation = sources.proxy.in_force();
+    let generation = sources.proxy.generation();
     let cluster = sources.cluster.as_ref();
     Facts {
         is_stopping: sources.proxy.is_stopping(),
@@ -103,7 +103,7 @@ fn may_lack_source(service: &Service, groups: &Groups) -> bool {
         is_unix || target.addresses().iter().any(|&to| sources.leave_out(to))
     };
     let works_without =
-        |it: &Group| it.transparent || it.targets.firsts().any(|(_, it)| needs_none(it));
+        |it: &Group| it.settings.transparent || it.targets.firsts().any(|(_, it)| needs_none(it));
     config.freebind || groups.of_service(config.id).any(works_without)
 }
 

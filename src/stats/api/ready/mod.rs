@@ -131,7 +131,7 @@ impl Statistics {
         // Take the lock before reading the facts, so that concurrent calls cannot process older
         // facts after newer facts.
         let mut readiness = self.readiness();
-        if self.sources.proxy.in_force().config.is_witness {
+        if self.sources.proxy.generation().config.is_witness {
             self.sources.health.set_offer(Offer::Withdrawn);
             let (ready, reasons) = (false, vec!["this node is a witness".to_owned()]);
             return Ready { ready, reasons };
@@ -206,11 +206,11 @@ impl Statistics {
                 vec!["this node serves alone, but a majority works without it".to_owned()]
             }
             NotReady::Better(node, groups) => {
-                let generation = self.sources.proxy.in_force();
+                let generation = self.sources.proxy.generation();
                 let host = peer_hosts(&generation.config.peers).remove(&node);
                 let node = host.unwrap_or_else(|| node.to_string());
                 let line = |id| {
-                    let title = generation.groups.of_stick(id).map(Group::title);
+                    let title = generation.groups.by_stick_id(id).map(Group::title);
                     let title = title.unwrap_or_else(|| format!("group {id}"));
                     format!("this node cannot reach {title}, but node {node} can")
                 };

@@ -100,7 +100,7 @@ impl Node {
             other.machine.state
         );
         let (one, other) = (&self.replica, &other.replica);
-        assert_eq!(one.load_agreed(), other.load_agreed());
+        assert_eq!(one.agreed(), other.agreed());
         assert_eq!(one.counts(), other.counts());
         let at = |replica: &Replica| (replica.applied(), replica.time());
         assert_eq!(at(one), at(other));

@@ -144,5 +144,5 @@ fn a_new_machine_empties_the_replica() {
     drop(machine);
     let _again = super::machine(Arc::clone(&replica), A, Box::new(heard));
     assert_eq!((replica.entries(), replica.applied()), (0, Index(0)));
-    assert!(replica.load_agreed().groups.is_empty());
+    assert!(replica.agreed().groups.is_empty());
 }

@@ -10,11 +10,11 @@ use super::proposals::Proposer;
 use super::records::{FALLBACK, Records};
 use super::reports::Reports;
 use crate::groups::StickId;
+use crate::stick_table::Assignment;
 use crate::stick_table::open::VALID_FOR;
 use crate::stick_table::replicated::entry::{EntryState, pause_before};
 use crate::stick_table::replicated::ops::Op;
 use crate::stick_table::replicated::replica::ReplicaEntry;
-use crate::stick_table::route::Assignment;
 use crate::stick_table::{Client, EntryRef, KeyRef, Silence, Stale, Standing, UsedEntry, Visits};
 use crate::util::clock::{Millis, in_ms};
 

@@ -308,7 +308,7 @@ impl Operators {
     /// Returns the nodes that the leader has unregistered because they were silent. An import does
     /// not wait for those nodes.
     pub fn silent_nodes(&self) -> Answers {
-        let agreed = self.cx.replica.load_agreed();
+        let agreed = self.cx.replica.agreed();
         let silent = agreed.members.iter().filter(|(_, it)| !it.is_registered);
         Answers {
             silent: silent.map(|(&node, it)| (node, it.present)).collect(),
@@ -339,7 +339,7 @@ impl Operators {
         loop {
             let (connections, agreed) = (
                 self.cx.replica.questions.answers(id),
-                self.cx.replica.load_agreed(),
+                self.cx.replica.agreed(),
             );
             let silent = agreed
                 .members

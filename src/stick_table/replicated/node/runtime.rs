@@ -6,9 +6,9 @@ use tcpffee_raft::proposals::ReplyCallback;
 
 use super::LogProgress;
 use crate::groups::Groups;
+use crate::stick_table::Route;
 use crate::stick_table::Ticket;
 use crate::stick_table::question::Question;
-use crate::stick_table::route::Route;
 use crate::util::clock::Millis;
 
 /// Gives a cluster node access to the clocks, to Raft, to the proxy and to logging.
@@ -30,33 +30,21 @@ pub(crate) trait Runtime: Send + Sync {
     /// Writes a message for the operator to the process's log, as a warning if `is_warning` is set.
     fn note(&self, is_warning: bool, text: String);
     /// Returns the commands at the end of this node's Raft log that have not been applied yet.
-    fn unapplied_commands(&self) -> Vec<Bytes> {
-        Vec::new()
-    }
-    fn log_progress(&self) -> LogProgress {
-        LogProgress::default()
-    }
+    fn unapplied_commands(&self) -> Vec<Bytes>;
+    fn log_progress(&self) -> LogProgress;
 
     /// Returns whether the process was started from scratch, and not by an upgrade.
-    fn has_started_cold(&self) -> bool {
-        false
-    }
+    fn has_started_cold(&self) -> bool;
     /// Returns whether the replica has been loaded with all the state stored on this node, and no
     /// leader is reachable to update it.
-    fn has_stored_table(&self) -> bool {
-        false
-    }
+    fn has_stored_table(&self) -> bool;
     /// Returns whether the cluster's agreed health check results would disable a group that this
     /// node's own checks find healthy.
-    fn are_verdicts_outdated(&self) -> bool {
-        false
-    }
+    fn are_verdicts_outdated(&self) -> bool;
     /// Wakes the threads that depend on the node's phase or on its [`Absence`](super::Absence).
     /// Called when either has changed.
-    fn phase_changed(&self) {}
+    fn phase_changed(&self);
     /// Returns the number of this node's connections that match the question, and closes them if
     /// the question demands it. Returns `None` if the connections cannot be counted now.
-    fn answer(&self, _question: &Question) -> Option<u64> {
-        Some(0)
-    }
+    fn answer(&self, question: &Question) -> Option<u64>;
 }

@@ -70,7 +70,7 @@ impl Node {
     pub fn tick(&self, state: &mut TickState) {
         let cx = &*self.cx;
         let now = cx.runtime.boot_time();
-        let agreed = cx.replica.load_agreed();
+        let agreed = cx.replica.agreed();
         if let Some(own) = agreed.members.get(&cx.identity.node)
             && own.boot == cx.identity.boot
         {

@@ -146,7 +146,7 @@ fn a_new_state_empties_the_replica() {
     let state = crate::stick_table::replicated::state::TableState::new(Arc::clone(&replica));
     assert_eq!((replica.entries(), log.sticks(1)), (0, 0));
     assert!(replica.stick(key(2).as_ref()).is_none());
-    assert!(replica.load_agreed().groups.is_empty());
+    assert!(replica.agreed().groups.is_empty());
     assert_eq!(replica.applied(), state.index);
 }
 

@@ -4,8 +4,6 @@ mod invariants;
 mod steps;
 mod world;
 
-use std::time::Duration;
-
 use proptest::collection::vec;
 use proptest::prelude::*;
 
@@ -13,6 +11,7 @@ use super::fixtures::*;
 use crate::config::StickTableFull;
 use crate::groups::Status;
 use crate::net::address::Port;
+use crate::stick_table::Expirations;
 
 use world::{Connection, World};
 
@@ -118,8 +117,8 @@ impl World {
                 self.statuses.remove(&id);
             }
             Op::SetExpiration(at) => {
-                self.settings.expiration = Duration::from_millis(EXPIRATIONS_MS[at]);
-                self.table.apply(self.settings);
+                self.settings.expirations = Expirations::all(EXPIRATIONS_MS[at]);
+                self.table.apply(self.settings.clone());
             }
             Op::SetBound(max_entries, evict) => {
                 self.settings.max_entries = max_entries;
@@ -128,7 +127,7 @@ impl World {
                 } else {
                     StickTableFull::Refuse
                 };
-                self.table.apply(self.settings);
+                self.table.apply(self.settings.clone());
             }
         }
     }

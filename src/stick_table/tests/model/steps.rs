@@ -6,7 +6,7 @@ use super::Asking;
 use super::world::{Connection, Expected, Plain, PlainKey, Rank, World, owned};
 use crate::groups::StickId;
 use crate::net::address::Port;
-use crate::stick_table::route::{Assignment, Route, StickTable};
+use crate::stick_table::{Assignment, Route, StickTable};
 use crate::stick_table::{Client, KeyRef, Refusal, RouteRequest, Stale, Visits};
 use crate::util::clock::Millis;
 

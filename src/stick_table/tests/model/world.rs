@@ -1,16 +1,15 @@
 //! A simple reference model of the stick table, for the model test.
 
 use std::collections::{BTreeMap, HashSet};
-use std::time::Duration;
 
 use super::super::fixtures::*;
 use super::{Asking, EXPIRATIONS_MS, GROUPS};
-use crate::config::{Balance, StickTableFull};
+use crate::config::StickTableFull;
 use crate::groups::{Groups, Status, StickId};
 use crate::net::address::Port;
+use crate::stick_table::Assignment;
 use crate::stick_table::listing::EntryView;
-use crate::stick_table::route::Assignment;
-use crate::stick_table::{Key, Refusal, Settings, Table, Visits};
+use crate::stick_table::{Expirations, Key, Refusal, Settings, Table, Visits};
 use crate::util::clock::Millis;
 
 /// A key in the model: the number of the client's address, and an optional one-byte slice.
@@ -79,13 +78,13 @@ impl World {
     pub fn new() -> World {
         let cluster = Cluster::new();
         let settings = Settings {
-            expiration: Duration::from_millis(EXPIRATIONS_MS[1]),
+            expirations: Expirations::all(EXPIRATIONS_MS[1]),
             max_entries: 6,
             full: StickTableFull::Evict,
-            balance: Balance::LeastSticks,
+            forced_balance: None,
         };
         World {
-            table: cluster.table(settings),
+            table: cluster.table(settings.clone()),
             cluster,
             statuses: (1..=GROUPS).map(|id| (id, Status::Up)).collect(),
             settings,
@@ -141,7 +140,7 @@ impl World {
     }
 
     pub fn expiration_ms(&self) -> u64 {
-        u64::try_from(self.settings.expiration.as_millis()).unwrap()
+        self.settings.expirations.default_ms
     }
 
     pub fn is_valid(&self, entry: &Plain) -> bool {

@@ -12,13 +12,13 @@ use super::resets::{self, Resets};
 use super::{LastResort, may_regroup};
 use crate::groups::{Groups, StickId};
 use crate::net::address::Port;
+use crate::stick_table::Route;
 use crate::stick_table::replicated::entry::EntryState;
 use crate::stick_table::replicated::node::context::Context;
 use crate::stick_table::replicated::node::proposals::Proposer;
 use crate::stick_table::replicated::node::records::{Hold, Records};
 use crate::stick_table::replicated::ops::Op;
 use crate::stick_table::replicated::replica::{HELD, ReplicaEntry};
-use crate::stick_table::route::Route;
 use crate::stick_table::{
     Client, ClientIp, Key, KeyRef, Refusal, awaits_first_checks, candidates_for,
 };
@@ -118,7 +118,7 @@ impl DifferingFiles {
         port: Port,
         from: StickId,
     ) -> bool {
-        groups.of_stick(from).is_none() && {
+        groups.by_stick_id(from).is_none() && {
             let followed = self.followed_key(groups, client);
             let key = followed.as_ref().map_or(client.new_key(), Key::as_ref);
             self.obstacle(groups, key, port, from).is_none()
@@ -136,7 +136,7 @@ impl DifferingFiles {
             return None;
         };
         let (key, seen) = self.cx.replica.latest_stick(ip)?;
-        groups.of_stick(seen.group).is_none().then_some(key)
+        groups.by_stick_id(seen.group).is_none().then_some(key)
     }
 
     /// Decides how to look a client up, and queues the operations that must precede the lookup.
@@ -157,7 +157,7 @@ impl DifferingFiles {
         let agreed = replica.peek_agreed();
         let unshared = proposed.filter(|&id| {
             groups
-                .of_stick(id)
+                .by_stick_id(id)
                 .is_some_and(|it| LastResort::new(&agreed, groups).includes(it))
         });
         let seen = replica

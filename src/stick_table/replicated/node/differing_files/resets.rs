@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use crate::groups::{Groups, Status, StickId};
 use crate::net::address::Port;
+use crate::stick_table::Route;
 use crate::stick_table::replicated::agreed::Agreed;
-use crate::stick_table::route::Route;
 use crate::stick_table::{ClientIp, Refusal};
 use crate::util::clock::Millis;
 use crate::util::locks::Lock;
@@ -43,7 +43,7 @@ pub(super) fn cause(
 ) -> Option<StickId> {
     match route {
         Route::Group(given) => groups
-            .of_stick(given.group)
+            .by_stick_id(given.group)
             .is_none()
             .then_some(given.group),
         Route::Refuse(Refusal::NoGroup | Refusal::ConnectFailed) => {

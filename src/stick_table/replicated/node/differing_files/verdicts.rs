@@ -52,7 +52,7 @@ impl Context {
 
     fn is_missing_and_dead(&self, group: StickId) -> bool {
         self.replica.peek_agreed().is_only_missing(group)
-            && self.with_groups(|it| Some(it.of_stick(group)?.state().may_be_dead))
+            && self.with_groups(|it| Some(it.by_stick_id(group)?.state().may_be_dead))
                 == Some(Some(true))
             && !mutated!(IgnoresVotesOnMissingGroups)
     }

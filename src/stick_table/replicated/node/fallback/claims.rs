@@ -358,7 +358,7 @@ impl Claims {
         let name = |id| {
             let handle = self
                 .cx
-                .with_groups(|groups| Some(groups.of_stick(id)?.settings.handle()));
+                .with_groups(|groups| Some(groups.by_stick_id(id)?.settings.handle()));
             handle
                 .flatten()
                 .unwrap_or_else(|| roles.number_of(id).to_string())
@@ -385,7 +385,7 @@ impl Claims {
         }
 
         let (agreed, own) = (
-            self.cx.replica.load_agreed(),
+            self.cx.replica.agreed(),
             self.fallback.table().expirations(),
         );
         let mut old = Vec::new();

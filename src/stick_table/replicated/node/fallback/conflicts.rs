@@ -51,7 +51,7 @@ impl Conflicts {
     ) -> Option<bool> {
         let cx = &*fallback.cx;
         let (replica, key) = (&cx.replica, used.key.as_ref());
-        let agreed = replica.load_agreed();
+        let agreed = replica.agreed();
         let is_conflict = replica.stick(key).is_some_and(|it| {
             it.group != used.group && agreed.is_usable(it.group) && !cx.is_dead(it.group)
         });

@@ -108,7 +108,7 @@ impl Fallback {
         self.cx.with_groups(|groups| {
             for (&id, last) in &mut last {
                 let of_replica = groups
-                    .of_stick(id)
+                    .by_stick_id(id)
                     .map(|it| self.replica_left(it.settings.service.expiration));
                 *last = of_replica.unwrap_or_default().max(*last);
             }

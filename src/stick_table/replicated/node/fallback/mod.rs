@@ -160,14 +160,11 @@ impl Fallback {
     /// Applies `config` to the fallback table. The table always balances by hash, so that all nodes
     /// without a leader choose the same group for a new client.
     pub fn configure(&self, config: &ProcessSettings) {
-        let (balance, before) = (Balance::Hash, self.table.expirations());
-        self.table.configure(
-            Settings {
-                balance,
-                ..config.into()
-            },
-            config.into(),
-        );
+        let before = self.table.expirations();
+        self.table.apply(Settings {
+            forced_balance: Some(Balance::Hash),
+            ..config.into()
+        });
         if self.cx.phase.get().is_alone() && before != self.table.expirations() {
             self.count_lapsed();
             self.replace_known_keys(self.cx.runtime.running_time());
@@ -231,15 +228,15 @@ impl Fallback {
     pub(super) fn new(cx: &Arc<Context>, records: &Arc<Records>) -> Fallback {
         // These settings are placeholders until `Fallback::configure` is called.
         let settings = Settings {
-            expiration: Duration::from_secs(300),
+            expirations: Expirations::all(300_000),
             max_entries: cx.policy.load().max_entries,
             full: StickTableFull::Refuse,
-            balance: Balance::Hash,
+            forced_balance: Some(Balance::Hash),
         };
         Fallback {
             cx: Arc::clone(cx),
             records: Arc::clone(records),
-            table: Arc::new(Table::new(settings, Arc::clone(&cx.registry)).with_one_policy()),
+            table: Arc::new(Table::new(settings, Arc::clone(&cx.registry))),
             left_at: AtomicU64::new(0),
             outdated_upto: AtomicU64::new(0),
             unapplied: Mutex::default(),

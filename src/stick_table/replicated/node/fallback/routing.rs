@@ -12,8 +12,8 @@ use crate::groups::{Groups, StickId};
 use crate::stick_table::listing::Sharded;
 use crate::stick_table::replicated::node::records::{FALLBACK, Hold, LocalEntry, Shard};
 use crate::stick_table::replicated::node::stats::count;
-use crate::stick_table::route::{Assignment, Route, StickTable};
 use crate::stick_table::standalone::Use;
+use crate::stick_table::{Assignment, Route, StickTable};
 use crate::stick_table::{
     Client, EntryRef, ImportedStick, KeyRef, NotImported, Refusal, RouteRequest, Silence, Stale,
     Standing, Table, UsedEntry, Visits,

@@ -13,12 +13,11 @@ use std::time::Duration;
 
 use tcpffee_raft::ids::Index;
 
-use crate::config::GroupId;
 use crate::groups::{Connecting, Groups, StickId};
 use crate::net::address::Port;
+use crate::stick_table::Route;
 use crate::stick_table::balance::Balancer;
 use crate::stick_table::replicated::ops::{AssignedEntry, ClientKey, Op, Outcome};
-use crate::stick_table::route::Route;
 use crate::stick_table::{Client, Key, KeyRef, Refusal, RouteRequest};
 use crate::util::clock::{Millis, in_ms};
 
@@ -144,17 +143,16 @@ impl Lookups {
     fn choose_group(
         &self,
         groups: &Groups,
-        at: (Port, Option<GroupId>),
+        at: (Port, Option<StickId>),
         key: KeyRef<'_>,
         now: Option<Millis>,
     ) -> Option<Proposed> {
         let now = self.balancer.time(now);
-        let balance = self.cx.policy.load().balance;
         // If some node has served without a leader and has not yet added those clients to the log,
         // choose by hash, as that node did. That node may already have served this client.
         let replica = &self.cx.replica;
         let group = if replica.roles.load().claiming.is_empty() && !self.cx.may_soon_be_alone() {
-            self.balancer.choose_with(balance, groups, at, key, now)?
+            self.balancer.choose_with(None, groups, at, key, now)?
         } else {
             self.balancer
                 .choose_without_leader(groups, at.0, key, now)?

@@ -15,7 +15,7 @@ use tcpffee_raft::ids::{Index, LogTime};
 use crate::groups::StickId;
 use crate::stick_table::replicated::ops::{AssignedEntry, Op};
 use crate::stick_table::replicated::replica::HELD;
-use crate::stick_table::route::{Assignment, Route};
+use crate::stick_table::{Assignment, Route};
 use crate::stick_table::{
     Client, EntryRef, Key, KeyRef, Refusal, RouteRequest, candidates_for, is_outranked,
 };
@@ -55,9 +55,8 @@ impl Lookups {
         let key = key.clone();
         let is_movable = entry.is_movable_by(answer) && !self.cx.uses_fallback();
         let next = is_movable.then(|| {
-            let balance = self.cx.policy.load().balance;
-            let balancer = &self.balancer;
-            balancer.choose(balance, ask.groups, ask.port, key.as_ref(), tried, ask.now)
+            self.balancer
+                .choose(None, ask.groups, ask.port, key.as_ref(), tried, ask.now)
         });
         let Some(to) = next.flatten().map(|it| it.stick_id) else {
             let has_lost_server = refused && self.has_lost_server(entry, key.as_ref(), ask, tried);
@@ -90,8 +89,10 @@ impl Lookups {
                 return keeps_group;
             }
             self.proposer.propose_queued();
-            let slot_in = Some(ask.groups.number_for(to));
-            return self.ask_again(&RouteRequest { slot_in, ..*ask });
+            return self.ask_again(&RouteRequest {
+                slot_in: Some(to),
+                ..*ask
+            });
         }
         let (version, serial) = (entry.version, entry.serial);
         if let Some(entry) = shard.referenced_mut(answer.stick) {
@@ -158,7 +159,7 @@ impl Lookups {
             .replica
             .stick(key)
             .filter(|it| !it.removed && it.made_by.is_none())?;
-        let group = ask.groups.of_stick(seen.group)?;
+        let group = ask.groups.by_stick_id(seen.group)?;
         let (version, at_once) = (seen.version, group.settings.service.has_shared_keys());
         let is_idle = || seen.expires != HELD && !self.records.has_entry(key, |it| it.open > 0);
         let has_to_leave =

@@ -5,10 +5,10 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use super::Lookups;
+use crate::stick_table::Route;
 use crate::stick_table::replicated::node::records::{
     LookupKind, PendingLookup, Records, Shard, Waiter,
 };
-use crate::stick_table::route::Route;
 use crate::stick_table::{Client, Key, Refusal, RouteRequest};
 use crate::util::locks::Lock;
 

@@ -3,9 +3,9 @@
 use tcpffee_raft::ids::{Index, LogTime};
 
 use crate::groups::StickId;
+use crate::stick_table::Assignment;
 use crate::stick_table::replicated::ops::AssignedEntry;
 use crate::stick_table::replicated::replica::ReplicaEntry;
-use crate::stick_table::route::Assignment;
 use crate::stick_table::{EntryRef, Key, Silence, UsedEntry, Visits};
 use crate::util::clock::Millis;
 

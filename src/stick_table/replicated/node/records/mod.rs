@@ -11,12 +11,11 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use crossbeam_utils::CachePadded;
 use tcpffee_raft::ids::{Index, LogTime};
 
-use crate::config::GroupId;
 use crate::groups::Connecting;
 use crate::groups::StickId;
 use crate::net::address::Port;
+use crate::stick_table::Assignment;
 use crate::stick_table::index::SlotIndex;
-use crate::stick_table::route::Assignment;
 use crate::stick_table::store::{KeyHasher, SHARDS, shard_of};
 use crate::stick_table::{Client, ClientIp, EntryRef, Key, KeyRef, Ticket, Visits};
 use crate::util::bell::Bell;
@@ -136,7 +135,7 @@ pub(super) struct Waiter {
     pub ticket: Ticket,
     pub port: Port,
     /// The group in which the connection has already reserved room under `max_connections`, if any.
-    pub slot_in: Option<GroupId>,
+    pub slot_in: Option<StickId>,
     /// The time at which the connection stops waiting, by the clock that excludes pauses of the
     /// process.
     pub until: Millis,

@@ -180,7 +180,7 @@ fn nothing_is_published_without_a_change() {
     log.down(&[]);
     log.given(A, &key(1), 1);
     assert_eq!(log.state.agreed().index, before);
-    let published = log.state.entries.replica.load_agreed();
+    let published = log.state.entries.replica.agreed();
     assert!(std::sync::Arc::ptr_eq(&published, log.state.agreed()));
 }
 

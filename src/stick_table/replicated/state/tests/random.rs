@@ -244,7 +244,7 @@ fn check(log: &TestLog, model: &Model) {
         assert_eq!(seen.made_by, entry.maker);
     }
     assert!(log.look(&key(77)).is_none());
-    let published = state.entries.replica.load_agreed();
+    let published = state.entries.replica.agreed();
     assert!(Arc::ptr_eq(&published, state.agreed()));
 }
 

@@ -4,7 +4,7 @@ use std::net::{IpAddr, Ipv6Addr};
 
 use super::*;
 use crate::groups::Status;
-use crate::stick_table::route::StickTable;
+use crate::stick_table::StickTable;
 use crate::stick_table::{ClientIp, Remaining};
 
 #[test]

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use super::super::TableSaver;
 use super::*;
 use crate::groups::StickId;
-use crate::stick_table::Settings;
-use crate::util::clock::Clock;
+use crate::stick_table::{Expirations, Settings};
+use crate::util::clock::{Clock, in_ms};
 use crate::util::watched_loops::WatchedLoops;
 
 /// A simulated process: a stick table restored from the files, and its running saver.
@@ -55,7 +55,7 @@ impl Process {
 
 fn long_lived() -> Settings {
     Settings {
-        expiration: Duration::from_secs(100_000),
+        expirations: Expirations::all(100_000_000),
         ..settings()
     }
 }
@@ -123,7 +123,7 @@ fn nothing_is_lost_while_saves_run_under_traffic() {
     let path = sticks_path(&folder);
     let expiration = Duration::from_millis(400);
     let settings = Settings {
-        expiration,
+        expirations: Expirations::all(in_ms(expiration)),
         ..settings()
     };
     let process = Process::start(&path, settings, Duration::from_millis(1));
@@ -186,7 +186,7 @@ fn nothing_is_lost_while_saves_run_under_traffic() {
 fn expired_entries_are_removed() {
     let folder = tempfile::tempdir().unwrap();
     let settings = Settings {
-        expiration: Duration::from_millis(100),
+        expirations: Expirations::all(100),
         ..settings()
     };
     let process = Process::start(&sticks_path(&folder), settings, NEVER);
@@ -205,7 +205,7 @@ fn a_large_table_is_written_anew_only_when_its_journal_is_as_large() {
         ..long_lived()
     };
     let start = || {
-        let process = Process::start(&path, settings, Duration::from_millis(1));
+        let process = Process::start(&path, settings.clone(), Duration::from_millis(1));
         wait_until("the first save", || {
             process.saver.status().counts().saves > 0
         });
