@@ -206,10 +206,16 @@ fn connection_limits(file: &ProcessSettings, config: &ServiceSettings) -> Option
 fn optional_rows(file: &ProcessSettings, config: &ServiceSettings) -> Vec<(&'static str, String)> {
     let mut clients = Vec::new();
     if !config.allow.is_empty() {
-        clients.push(format!("only from {}", first_of(&config.allow)));
+        clients.push(format!(
+            "only from {}",
+            first_of(&config.allow.get().networks)
+        ));
     }
     if !config.deny.is_empty() {
-        clients.push(format!("not from {}", first_of(&config.deny)));
+        clients.push(format!(
+            "not from {}",
+            first_of(&config.deny.get().networks)
+        ));
     }
     if let Some(max) = config.max_connections_per_client {
         clients.push(format!("at most {max} connections each"));

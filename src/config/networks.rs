@@ -6,8 +6,9 @@
 use std::collections::HashSet;
 use std::hash::{BuildHasher, RandomState};
 use std::net::IpAddr;
-use std::ops::Deref;
 use std::sync::{Arc, LazyLock};
+
+use arc_swap::ArcSwap;
 
 use super::addresses::{IpNetwork, bits, family_bits};
 use super::lists::read_network;
@@ -18,12 +19,19 @@ use super::value::{Show, Value};
 /// services can inherit one list, and a reload compares the list for each of their groups.
 #[derive(Clone, Debug)]
 pub(crate) struct NetworkList {
-    /// The networks in the order of the file, each once.
-    listed: Arc<Vec<IpNetwork>>,
-    sorted: Arc<Networks>,
-    /// A hash of `listed`. Its key is random, so that nobody can write two lists with one hash. The
-    /// hash is therefore valid only within this process.
+    content: Arc<ArcSwap<Listed>>,
+    is_empty: bool,
+    /// A hash of the networks. Its key is random, so that nobody can write two lists with one hash.
+    /// The hash is therefore valid only within this process.
     hash: u64,
+}
+
+/// The networks of a [`NetworkList`].
+#[derive(Debug, Default)]
+pub(crate) struct Listed {
+    /// The networks in the order of the file, each once.
+    pub networks: Vec<IpNetwork>,
+    pub sorted: Networks,
 }
 
 impl NetworkList {
@@ -38,8 +46,22 @@ impl NetworkList {
         own.or_else(|| inherited.cloned()).unwrap_or_default()
     }
 
-    pub fn sorted(&self) -> &Networks {
-        &self.sorted
+    /// Returns whether the file lists no network.
+    pub fn is_empty(&self) -> bool {
+        self.is_empty
+    }
+
+    /// Returns the networks. There are none after [`NetworkList::release_unless_among`] has freed them.
+    pub fn get(&self) -> Arc<Listed> {
+        self.content.load_full()
+    }
+
+    /// Frees the networks of this list and of all its copies, unless one of `kept` is such a copy.
+    /// Open sessions keep the settings that a reload has replaced, and a list can take megabytes.
+    pub fn release_unless_among<'a>(&self, mut kept: impl Iterator<Item = &'a NetworkList>) {
+        if !kept.any(|it| Arc::ptr_eq(&it.content, &self.content)) {
+            self.content.store(Arc::default());
+        }
     }
 }
 
@@ -50,29 +72,18 @@ impl From<Vec<IpNetwork>> for NetworkList {
         listed.retain(|&network| seen.insert(network));
         NetworkList {
             hash: HASHER.hash_one(&listed),
-            sorted: Arc::new(Networks::new(&listed)),
-            listed: Arc::new(listed),
+            is_empty: listed.is_empty(),
+            content: Arc::new(ArcSwap::from_pointee(Listed {
+                sorted: Networks::new(&listed),
+                networks: listed,
+            })),
         }
-    }
-}
-
-impl From<NetworkList> for Vec<IpNetwork> {
-    fn from(list: NetworkList) -> Vec<IpNetwork> {
-        list.to_vec()
     }
 }
 
 impl Default for NetworkList {
     fn default() -> NetworkList {
         Vec::new().into()
-    }
-}
-
-impl Deref for NetworkList {
-    type Target = [IpNetwork];
-
-    fn deref(&self) -> &[IpNetwork] {
-        &self.listed
     }
 }
 
@@ -96,11 +107,11 @@ impl Show for NetworkList {
     /// excerpt.
     fn text(&self) -> Option<String> {
         let hash = self.excerpt().map(|_| self.hash.to_string());
-        hash.or_else(|| self.listed.text())
+        hash.or_else(|| self.get().networks.text())
     }
 
     fn excerpt(&self) -> Option<String> {
-        self.listed.excerpt()
+        self.get().networks.excerpt()
     }
 }
 

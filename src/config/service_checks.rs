@@ -8,6 +8,7 @@ use super::addresses::{IpNetwork, show_ports};
 use super::choices::{Balance, Protocol};
 use super::client_key::{ClientKey, MessagePart};
 use super::group_settings::GroupSettings;
+use super::networks::NetworkList;
 use super::scopes::INHERITED_KEYS;
 use super::service_settings::ServiceSettings;
 use super::settings::ProcessSettings;
@@ -110,20 +111,21 @@ pub(super) fn warn_of_replaced_access_lists(
     config: &ServiceSettings,
     top: &ServiceSettings,
 ) {
+    let [allow, deny, top_allow, top_deny] =
+        [&config.allow, &config.deny, &top.allow, &top.deny].map(NetworkList::get);
     let gets_in = |network: &&IpNetwork| {
-        !config.deny.sorted().covers(network)
-            && (config.allow.is_empty() || config.allow.sorted().overlaps(network))
+        !deny.sorted.covers(network) && (config.allow.is_empty() || allow.sorted.overlaps(network))
     };
     if let Some(entry) = table.own("deny")
-        && let Some(network) = top.deny.iter().find(gets_in)
+        && let Some(network) = top_deny.networks.iter().find(gets_in)
     {
         entry.warn(format!("replaces the top level's deny, so {network} may use this service; to keep it out, list it here too"));
     }
     let Some(entry) = table.own("allow").filter(|_| !top.allow.is_empty()) else {
         return;
     };
-    let mut admitted = config.allow.iter().filter(gets_in);
-    let added = admitted.find(|it| !top.allow.sorted().covers(it));
+    let mut admitted = allow.networks.iter().filter(gets_in);
+    let added = admitted.find(|it| !top_allow.sorted.covers(it));
     if added.is_some() || config.allow.is_empty() {
         let added = added.map_or("every address".to_owned(), ToString::to_string);
         entry.warn(format!("replaces the top level's allow, so {added} may use this service; if that is meant, set allow in each service instead"));
@@ -231,7 +233,8 @@ fn entry_unless_inheritable<'a>(table: &Table<'a>, key: &str) -> Option<Entry<'a
 /// Warns about unsafe or contradictory networks in `accept_proxy_from`,
 /// `accept_proxy_optional_from`, `allow` and `deny`.
 pub(super) fn networks(top: &Table<'_>, config: &ServiceSettings) {
-    let is_denied = |network: &IpNetwork| config.deny.sorted().covers(network);
+    let deny = config.deny.get();
+    let is_denied = |network: &IpNetwork| deny.sorted.covers(network);
     for (key, networks) in [
         ("accept_proxy_from", &config.accept_proxy_from),
         (
@@ -267,7 +270,7 @@ pub(super) fn networks(top: &Table<'_>, config: &ServiceSettings) {
         [true, false] => entry.warn("no IPv6 client is served"),
         [false, true] => entry.warn("no IPv4 client is served"),
         [false, false] => {
-            if !config.allow.is_empty() && config.allow.iter().all(is_denied) {
+            if !config.allow.is_empty() && config.allow.get().networks.iter().all(is_denied) {
                 entry.warn("no client is served: it covers everything that allow lists");
             }
         }

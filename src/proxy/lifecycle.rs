@@ -35,6 +35,7 @@ use super::limits::client_connections::ClientConnections;
 use super::limits::client_rates::ClientRates;
 use super::limits::connections::Connections;
 use super::limits::descriptors::{self, DescriptorBudget, Descriptors};
+use super::limits::networks::AccessLists;
 use super::shared::{ListenerCounts, Shared};
 use super::shares;
 use super::sockets::listener::{self, BoundSockets, ListenError, ListenOptions};
@@ -196,6 +197,7 @@ impl Proxy {
         let wakers = workers.iter().map(WorkerHandle::waker).collect();
         let shared = Arc::new(Shared {
             generation: ArcSwap::from_pointee(empty),
+            access: AccessLists::default(),
             sticks: Sticks::new(parts.sticks),
             registry: parts.registry,
             key_type: parts.key_type,
@@ -411,6 +413,7 @@ impl Proxy {
         self.statuses.report_all(&generation);
         let generation = Arc::new(generation);
         self.shared.set_slot_limits(&generation);
+        self.shared.access.replace(&old.config, &generation.config);
         self.shared.generation.store(Arc::clone(&generation));
         self.shared.lift_slot_limits(&generation, old);
         registry.forget_unused_targets();

@@ -4,7 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use super::limits::networks::{Access, Networks};
+use super::limits::networks::Networks;
 use super::udp::{Rank, SenderScope};
 use crate::config::{ProcessSettings, ServiceSettings};
 use crate::groups::ServiceLoad;
@@ -14,8 +14,6 @@ use crate::net::bind_source::SourceAddresses;
 #[derive(Debug)]
 pub(crate) struct Service {
     pub config: Arc<ServiceSettings>,
-    /// The `allow` and `deny` lists, which decide which clients are accepted.
-    pub access: Access,
     /// The networks of load balancers whose connections begin with a PROXY protocol header.
     /// Includes `optional_balancers`.
     pub balancers: Networks,
@@ -49,7 +47,6 @@ impl Service {
         };
         Service {
             spreads_by: process.balances_datagrams(&config).then(scope),
-            access: Access::of(&config),
             balancers: Networks::new(&[&config.accept_proxy_from[..], optional].concat()),
             optional_balancers: Networks::new(optional),
             sources: SourceAddresses::new(process, &config),

@@ -22,6 +22,7 @@ use super::limits::buffered_bytes::BufferedBytes;
 use super::limits::client_connections::ClientConnections;
 use super::limits::client_rates::ClientRates;
 use super::limits::connections::Connections;
+use super::limits::networks::AccessLists;
 use super::session::latest_calls::LatestCalls;
 use super::udp::UdpSessions;
 use super::worker::arena::SessionId;
@@ -30,6 +31,7 @@ use super::worker::inbox::{Message, WorkerHandle};
 pub struct Shared {
     /// The current configuration with its groups. A reload replaces it atomically.
     pub generation: ArcSwap<Generation>,
+    pub access: AccessLists,
     pub sticks: Sticks,
     pub registry: Arc<GroupRegistry>,
     pub key_type: KeyType,

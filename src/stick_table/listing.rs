@@ -113,11 +113,11 @@ pub(crate) struct EntryView {
     pub key: Key,
     pub group: StickId,
     /// Time until the stick expires; zero if it has expired but was not removed yet. `None` while
-    /// the client has open connections. In a cluster, only connections that were reported to the
-    /// Raft log are considered.
+    /// the client has open connections. In a cluster, those of other nodes count once they are
+    /// reported to the Raft log.
     pub expires_in: Option<Duration>,
-    /// Number of the client's open connections. In a cluster, the number of nodes that have
-    /// reported open connections of this client to the Raft log.
+    /// Number of the client's open connections. In a cluster, the number of nodes that are
+    /// known to have any.
     pub connections: u32,
     /// Whether the stick's group was chosen so recently that no connection has reached it yet.
     pub provisional: bool,
@@ -474,7 +474,10 @@ impl TableReader {
     pub(crate) fn stick(&self, key: KeyRef<'_>, now: Millis) -> Option<EntryView> {
         match self {
             TableReader::Standalone(table) => table.get(key, now),
-            TableReader::Replicated(node) => node.fallback().get(key, now),
+            TableReader::Replicated(node) => {
+                let entry = node.fallback().get(key, now)?;
+                Some(node.fallback().with_own_connections(entry))
+            }
         }
     }
 
@@ -490,7 +493,9 @@ impl TableReader {
     ) -> (Vec<EntryView>, Option<Cursor>) {
         match self {
             TableReader::Standalone(table) => table.search(from, limits, now, is_wanted),
-            TableReader::Replicated(node) => node.fallback().search(from, limits, now, is_wanted),
+            TableReader::Replicated(node) => {
+                with_own_connections(node, node.fallback().search(from, limits, now, is_wanted))
+            }
         }
     }
 
@@ -508,9 +513,11 @@ impl TableReader {
             TableReader::Standalone(table) => {
                 table.search_address(ip, from, limits, now, is_wanted)
             }
-            TableReader::Replicated(node) => node
-                .fallback()
-                .search_address(ip, from, limits, now, is_wanted),
+            TableReader::Replicated(node) => with_own_connections(
+                node,
+                node.fallback()
+                    .search_address(ip, from, limits, now, is_wanted),
+            ),
         }
     }
 
@@ -529,6 +536,11 @@ impl TableReader {
             }
         }
     }
+}
+
+fn with_own_connections<T>(node: &Node, (page, next): (Vec<EntryView>, T)) -> (Vec<EntryView>, T) {
+    let complete = |it| node.fallback().with_own_connections(it);
+    (page.into_iter().map(complete).collect(), next)
 }
 
 #[cfg(test)]

@@ -15,6 +15,7 @@ use crate::groups::saved_groups::GroupUpdate;
 use crate::groups::{Group, GroupRegistry, SharedStatus, Status, StickId, override_reason};
 use crate::net::address::Port;
 use crate::proxy::generation::Generation;
+use crate::proxy::limits::networks::Access;
 use crate::stick_table::listing::EntryView;
 use crate::stick_table::{Cursor, PageLimits, is_outranked};
 use crate::util::clock::Millis;
@@ -308,10 +309,11 @@ fn fate_of_client(
     let key = stick.key.as_ref();
     let before = old.service(key.ip.service())?;
     let after = new.service(key.ip.service())?;
+    let [old_access, new_access] = [before, after].map(|it| Access::of(&it.config));
     if key
         .parts()
         .address
-        .is_some_and(|it| before.access.admits(it.ip()) && !after.access.admits(it.ip()))
+        .is_some_and(|it| old_access.admits(it.ip()) && !new_access.admits(it.ip()))
     {
         return Some((Effect::IsRefused, "allow or deny changes".to_owned()));
     }

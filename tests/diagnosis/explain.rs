@@ -240,8 +240,9 @@ fn a_server_that_closes_resets_or_hangs_is_noticed() {
     explains(&scene, 2, &["reset the connection without an answer"]);
     drop(resetting);
 
-    let give_up = |client, cause| {
-        let waiting = send(&scene, client, b"hello");
+    // A client that has sent data does not give up by a reset, because the data is still delivered.
+    let give_up = |client, message: &[u8], cause| {
+        let waiting = send(&scene, client, message);
         crate::support::eventually("it has waited", || {
             scene
                 .list("connections")
@@ -251,14 +252,14 @@ fn a_server_that_closes_resets_or_hangs_is_noticed() {
         client::reset(waiting);
         explains(&scene, client, &[cause]);
     };
-    give_up(0, "gave up while its target refused");
+    give_up(0, b"", "gave up while its target refused");
     let hanging = Backend::start("a", address, &[5280], |it| {
         drop(client::read_to_end(&it.stream))
     });
-    give_up(3, "the target sent nothing");
+    give_up(3, b"hello", "the target sent nothing");
     drop(hanging);
     let _unresponsive = Unresponsive::start((address, 5280).into());
-    give_up(4, "gave up while its target did not answer");
+    give_up(4, b"", "gave up while its target did not answer");
 }
 
 #[test]

@@ -5,6 +5,7 @@ mod cluster;
 mod connections;
 mod drain;
 mod enable;
+mod held;
 mod history;
 mod import;
 mod moves;

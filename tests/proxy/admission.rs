@@ -3,7 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "in a test it is an assertion")]
 
 use std::io::Write;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::time::{Duration, Instant};
 
 use crate::support;
@@ -104,6 +104,58 @@ fn a_flood_of_one_refusal_does_not_hide_others_in_the_log() {
             .iter()
             .all(|why| told(&proxy, why) > 0)
     });
+}
+
+/// Returns `count` networks that contain no client.
+fn other_networks(count: u32) -> Vec<String> {
+    let network = |number| format!("{}/24", Ipv4Addr::from((20 << 24) + 512 * number));
+    (0..count).map(network).collect()
+}
+
+#[test]
+fn deny_holds_at_every_moment_of_a_reload_and_of_a_refused_one() {
+    let fleet = Fleet::new(1);
+    let with_list = |count| {
+        let mut list = other_networks(count);
+        list.push(fleet.block.client(0).to_string());
+        fleet.settings.clone().set("deny", list)
+    };
+    let mut proxy = Proxy::start(&with_list(0));
+    let _taken = TcpListener::bind(fleet.listener(PORT + 9)).unwrap();
+    std::thread::scope(|scope| {
+        let reloads = scope.spawn(|| {
+            for round in 1..=15 {
+                proxy.reload_ok(&with_list(round * 100));
+                let refused =
+                    proxy.reload(&fleet.settings.clone().set("ports", i64::from(PORT + 9)));
+                assert!(refused.text.contains("is taken"), "{}", refused.text);
+            }
+        });
+        while !reloads.is_finished() {
+            all_reset(&fleet, 0, 1);
+            assert_eq!(fleet.served_by(1, PORT), "g0");
+        }
+    });
+}
+
+#[test]
+#[ignore = "takes long"]
+fn open_connections_keep_no_replaced_list() {
+    const RELOADS: usize = 16;
+    let fleet = Fleet::new(1);
+    let mut proxy = Proxy::start(&fleet.settings);
+    let (mut connections, mut sizes) = (Vec::new(), Vec::new());
+    for round in 0..RELOADS {
+        connections.extend(open(&fleet, 0, 1));
+        // Every second reload changes the list. A copy takes almost 3 MiB.
+        let list = other_networks(50_000 + round as u32 / 2);
+        let settings = fleet.settings.clone().set("deny", list);
+        proxy.reload_ok(&settings.set("connect_timeout", 5 + round as i64));
+        sizes.push(proxy.resident_bytes());
+    }
+    let least = |sizes: &[u64]| sizes.iter().copied().min().unwrap();
+    let growth = least(&sizes[RELOADS - 4..]).saturating_sub(least(&sizes[2..6]));
+    assert!(growth < 10 << 20, "{sizes:?}");
 }
 
 #[test]

@@ -157,6 +157,7 @@ fn restarted_without(server: &str, text: &str) -> Scene {
     wait_saved(&scene);
     scene.command("drain spare");
     assert_eq!(scene.ask(0, 5280), "a");
+    scene.command("enable spare");
     assert_eq!(scene.proxy.stop(), 0);
     scene.stop_server(server);
     scene.proxy = scene.proxy.start_again(&settings(&scene.block, text));
@@ -218,6 +219,7 @@ fn a_spare_that_fails_its_check_has_not_replaced_the_primary() {
     wait_saved(&scene);
     scene.command("drain main");
     assert_eq!(scene.ask(0, 5280), "b");
+    scene.command("enable main");
     assert_eq!(scene.proxy.stop(), 0);
     pages.iter().for_each(|it| it.set_well(false));
     scene.proxy = scene.proxy.start_again(&settings(&scene.block, &text));

@@ -10,6 +10,7 @@ use crate::groups::Groups;
 use crate::net::address::Port;
 use crate::net::movable_source::MovableSources;
 use crate::proxy::generation::Generation;
+use crate::proxy::limits::networks::AccessLists;
 use crate::proxy::service::Service;
 use crate::proxy::shared::Shared;
 use crate::proxy::{End, FailedSessions, shares};
@@ -64,6 +65,10 @@ impl View {
     /// no longer lists.
     pub(crate) fn address_warnings(&self) -> Vec<String> {
         self.shared.registry.address_warnings.load().to_vec()
+    }
+
+    pub(crate) fn access(&self) -> &AccessLists {
+        &self.shared.access
     }
 
     pub(crate) fn movable_sources(&self) -> &MovableSources {

@@ -1,53 +1,83 @@
 //! Matches clients against a service's `allow` and `deny`.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::sync::Arc;
 
-#[cfg(test)]
-use crate::config::IpNetwork;
-use crate::config::ServiceSettings;
-use crate::config::networks::NetworkList;
+use arc_swap::ArcSwap;
+
 pub use crate::config::networks::Networks;
+use crate::config::networks::{Listed, NetworkList};
+use crate::config::{ProcessSettings, ServiceId, ServiceSettings};
 
 /// A service's `allow` and `deny` lists. A client is accepted if it is not in `deny`, and `allow`
 /// is empty or contains the client.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct Access {
-    allow: NetworkList,
-    deny: NetworkList,
+    allow: Arc<Listed>,
+    deny: Arc<Listed>,
 }
 
 impl Access {
-    #[cfg(test)]
-    pub fn new(allow: &[IpNetwork], deny: &[IpNetwork]) -> Access {
-        Access {
-            allow: allow.to_vec().into(),
-            deny: deny.to_vec().into(),
-        }
-    }
-
     pub(crate) fn of(service: &ServiceSettings) -> Access {
         Access {
-            allow: service.allow.clone(),
-            deny: service.deny.clone(),
+            allow: service.allow.get(),
+            deny: service.deny.get(),
         }
     }
 
     /// Returns whether `allow` and `deny` accept a client with this address.
     pub fn admits(&self, ip: IpAddr) -> bool {
-        !self.denies(ip) && (self.allow.is_empty() || self.allow.sorted().contains(ip))
+        !self.denies(ip) && (self.allow.networks.is_empty() || self.allow.sorted.contains(ip))
     }
 
-    /// Returns whether the address is in `deny`. Unlike `allow`, this list also applies to load
-    /// balancers that send a PROXY protocol header.
-    pub fn denies(&self, ip: IpAddr) -> bool {
-        self.deny.sorted().contains(ip)
+    fn denies(&self, ip: IpAddr) -> bool {
+        self.deny.sorted.contains(ip)
     }
+}
+
+/// The `allow` and `deny` lists that are in force. Sessions use these, because the lists in their
+/// own settings are freed at a reload.
+#[derive(Debug, Default)]
+pub(crate) struct AccessLists(ArcSwap<BTreeMap<ServiceId, Access>>);
+
+impl AccessLists {
+    /// Puts the lists of `new` in force, and frees those of `old`. A removed service keeps its lists
+    /// until the next call, because the workers still accept its clients for a moment.
+    pub fn replace(&self, old: &ProcessSettings, new: &ProcessSettings) {
+        let services = old.services.iter().chain(&new.services);
+        let by_service = services.map(|it| (it.id, Access::of(it))).collect();
+        self.0.store(Arc::new(by_service));
+        lists_of(old).for_each(|it| it.release_unless_among(lists_of(new)));
+    }
+
+    /// Returns whether the service accepts a client with this address. If a removed service had
+    /// lists and they are gone, it accepts nobody.
+    pub fn admits(&self, service: &ServiceSettings, ip: IpAddr) -> bool {
+        match self.0.load().get(&service.id) {
+            Some(access) => access.admits(ip),
+            None => service.allow.is_empty() && service.deny.is_empty(),
+        }
+    }
+
+    /// Returns whether the address is in the service's `deny`. Unlike `allow`, this list also applies
+    /// to load balancers that send a PROXY protocol header.
+    pub fn denies(&self, service: &ServiceSettings, ip: IpAddr) -> bool {
+        match self.0.load().get(&service.id) {
+            Some(access) => access.denies(ip),
+            None => !service.deny.is_empty(),
+        }
+    }
+}
+
+fn lists_of(config: &ProcessSettings) -> impl Iterator<Item = &NetworkList> {
+    config.services.iter().flat_map(|it| [&it.allow, &it.deny])
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::network;
+    use crate::config::{IpNetwork, network, valid};
 
     fn networks(list: &[&str]) -> Vec<IpNetwork> {
         let read = |text: &&str| network(text).expect("a network");
@@ -55,7 +85,10 @@ mod tests {
     }
 
     fn admitted(allow: &[&str], deny: &[&str], clients: &[&str]) -> Vec<bool> {
-        let access = Access::new(&networks(allow), &networks(deny));
+        let access = Access {
+            allow: NetworkList::from(networks(allow)).get(),
+            deny: NetworkList::from(networks(deny)).get(),
+        };
         let clients = clients.iter().map(|ip| ip.parse().expect("an address"));
         clients.map(|ip| access.admits(ip)).collect()
     }
@@ -202,5 +235,45 @@ mod tests {
             }
         }
         assert!(inside > 300, "{inside} were inside");
+    }
+
+    fn file(service: &str, deny: &str) -> ProcessSettings {
+        valid(&format!(
+            "expiration = 9\ndeny = {deny}\n[services.{service}]\nports = 1\nservers = ['192.0.2.1']"
+        ))
+    }
+
+    fn admits(lists: &AccessLists, file: &ProcessSettings) -> [bool; 2] {
+        let service = file.services.last().unwrap();
+        ["10.0.0.1", "10.0.0.2"].map(|ip| lists.admits(service, ip.parse().unwrap()))
+    }
+
+    #[test]
+    fn replaced_settings_keep_no_list_and_follow_the_one_in_force() {
+        let (old, new) = (file("a", "'10.0.0.1'"), file("a", "'10.0.0.2'"));
+        let (lists, old_list) = (
+            AccessLists::default(),
+            Arc::downgrade(&old.top_level().deny.get()),
+        );
+        lists.replace(&old, &old.clone());
+        lists.replace(&old, &old.clone());
+        assert_eq!(admits(&lists, &old), [false, true]);
+        lists.replace(&old, &new);
+        assert_eq!(admits(&lists, &old), [true, false]);
+        assert!(old_list.upgrade().is_none());
+    }
+
+    #[test]
+    fn a_removed_service_never_accepts_a_denied_client() {
+        for (deny, at_first, later) in [
+            ("'10.0.0.1'", [false, true], [false, false]),
+            ("[]", [true, true], [true, true]),
+        ] {
+            let (old, new, lists) = (file("a", deny), file("b", "[]"), AccessLists::default());
+            lists.replace(&old, &new);
+            assert_eq!(admits(&lists, &old), at_first);
+            lists.replace(&new, &new);
+            assert_eq!(admits(&lists, &old), later);
+        }
     }
 }

@@ -21,7 +21,7 @@ impl<T: Transport> Session<T> {
     /// towards those limits.
     pub(super) fn admit_client(&mut self, cx: &mut Context) -> Step {
         let service = self.service_in_force(cx);
-        if !service.access.admits(self.client_address.ip()) {
+        if !self.is_allowed(cx) {
             return Err(self.refuse_address(cx));
         }
         let rate = service.config.max_new_connections_per_second_per_client;
@@ -52,9 +52,16 @@ impl<T: Transport> Session<T> {
         self.client_ip().in_service(self.config().id)
     }
 
+    /// Returns whether `allow` and `deny` accept the client.
+    pub(super) fn is_allowed(&self, cx: &Context) -> bool {
+        cx.shared
+            .access
+            .admits(self.config(), self.client_address.ip())
+    }
+
     pub(super) fn refuse_address(&self, cx: &Context) -> End {
         let ip = self.client_address.ip();
-        let why = if self.service_in_force(cx).access.denies(ip) {
+        let why = if cx.shared.access.denies(self.config(), ip) {
             " (it is in deny)"
         } else {
             " (it is not in allow)"

@@ -137,7 +137,7 @@ pub struct Stick {
     /// stick has expired but is not removed yet.
     pub expires_in_seconds: Option<f64>,
     /// Number of the client's open connections. In a cluster, this is instead the number of nodes
-    /// that have reported open connections of the client to the Raft log.
+    /// that are known to have open connections of the client.
     pub connections: u32,
     /// Whether the stick is so new that none of the client's connections has reached the group yet.
     pub provisional: bool,

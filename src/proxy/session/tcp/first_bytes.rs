@@ -37,7 +37,7 @@ impl Session<Tcp> {
     /// a client.
     pub(super) fn expect_proxy_header(&mut self, cx: &mut Context) -> Step {
         let ip = self.client_address.ip();
-        if self.service_in_force(cx).access.denies(ip) {
+        if cx.shared.access.denies(self.config(), ip) {
             return Err(self.refuse_address(cx));
         }
         let deadline = cx.now

@@ -75,7 +75,7 @@ impl Session<Udp> {
             (None, Some(part)) if needs_message => self.take_key_of_datagram(cx, &part, &[]),
             _ => {}
         }
-        if !self.view.service.access.admits(self.client_address.ip()) {
+        if !self.is_allowed(cx) {
             return Err(End::Denied);
         }
         self.count_client(cx);

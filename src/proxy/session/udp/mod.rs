@@ -232,7 +232,7 @@ impl Session<Udp> {
         let (service, client) = (&self.view.service, self.limited_client());
         let max = service.config.max_connections_per_client;
         if max.is_some_and(|max| cx.shared.clients.count(client) >= max)
-            && service.access.admits(self.client_address.ip())
+            && self.is_allowed(cx)
             && ask_other_workers(cx, Need::OfClient(client, self.port))
         {
             return self.pause(cx, cx.now + OTHER_WORKERS_TIMEOUT, AfterPause::Admit);

@@ -161,10 +161,11 @@ impl Forecaster<'_> {
                 Outcome::Refused,
                 format!("bind_addr has no {family} address{and}"),
             );
-        } else if needs_header && !service.access.denies(ip) {
+        } else if needs_header && !self.sources.proxy.access().denies(&service.config, ip) {
             forecast.note("accept_proxy_from has this address, so a connection must begin with a PROXY protocol header");
-        } else if !service.access.admits(ip) {
-            let mut entries = service.config.deny.iter().copied();
+        } else if !self.sources.proxy.access().admits(&service.config, ip) {
+            let deny = service.config.deny.get();
+            let mut entries = deny.networks.iter().copied();
             let why = match entries.find(|&it| AddressFilter::Network(it).contains(ip)) {
                 Some(entry) => format!("deny has {entry}"),
                 None => "no entry of allow has this address".to_owned(),

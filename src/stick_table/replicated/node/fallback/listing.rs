@@ -7,6 +7,7 @@ use std::time::Duration;
 use super::Fallback;
 use crate::groups::StickId;
 use crate::stick_table::listing::{EntryView, Sharded};
+use crate::stick_table::replicated::node::records::LocalEntry;
 
 use crate::stick_table::store::SHARDS;
 use crate::stick_table::{ClientIp, Counts, Cursor, KeyRef, PageLimits};
@@ -52,6 +53,20 @@ impl Fallback {
     pub fn get(&self, key: KeyRef<'_>, now: Millis) -> Option<EntryView> {
         let own = self.table.get(key, now);
         own.or_else(|| self.as_shown(self.cx.replica.get(key, now)?, now))
+    }
+
+    /// Shows a stick as held if this node has connections that the log does not know of yet.
+    pub fn with_own_connections(&self, entry: EntryView) -> EntryView {
+        let is_open = |it: &LocalEntry| it.open > 0 && it.group == entry.group;
+        if !self.records.has_entry(entry.key.as_ref(), is_open) {
+            return entry;
+        }
+        EntryView {
+            expires_in: None,
+            connections: entry.connections.max(1),
+            provisional: false,
+            ..entry
+        }
     }
 
     /// Returns whether the key has a stick that is not marked for removal, in either the fallback
