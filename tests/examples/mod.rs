@@ -9,6 +9,7 @@ mod cluster;
 pub mod console;
 mod files;
 mod guides;
+mod haproxy_pair;
 mod jobs;
 pub(crate) mod links;
 mod manuals;

@@ -28,14 +28,21 @@ fn start_unit(node: &Machine) {
     node.stand_in("systemctl", restart);
 }
 
-/// Starts keepalived with the packaged file.
-fn start_keepalived(node: &Machine, priority: u8) {
+/// Returns keepalived's packaged file.
+pub(super) fn keepalived_file(priority: u8) -> String {
+    let file = read("packaging/examples/keepalived.conf");
+    file.replace("priority 200", &format!("priority {priority}"))
+}
+
+pub(super) fn configure_keepalived(node: &Machine, file: &str) {
+    node.ok(&format!("cat >/run/keepalived.conf <<'END'\n{file}END"));
+}
+
+pub(super) fn start_keepalived(node: &Machine, file: &str) {
     let Some(program) = find("keepalived") else {
         cannot_run("keepalived is not installed");
     };
-    let file = read("packaging/examples/keepalived.conf");
-    let file = file.replace("priority 200", &format!("priority {priority}"));
-    node.ok(&format!("cat >/run/keepalived.conf <<'END'\n{file}END"));
+    configure_keepalived(node, file);
     let command = format!(
         "exec {} --dont-fork --log-console --vrrp --use-file /run/keepalived.conf 2>/run/keepalived.log",
         program.display()
@@ -43,8 +50,20 @@ fn start_keepalived(node: &Machine, priority: u8) {
     node.background(&["sh", "-c", &command]);
 }
 
+pub(super) fn await_keepalived(node: &Machine, line: &str) {
+    eventually(line, || {
+        node.shell(&format!("grep '{line}' /run/keepalived.log"))
+            .is_success
+    });
+}
+
 /// Starts a pair with this configuration. Node 1 is active.
 fn running_pair(file: &str) -> Pair {
+    pair_with_keepalived(file, keepalived_file)
+}
+
+/// Works like [`running_pair`], with the file that `keepalived_file` returns for a priority.
+pub(super) fn pair_with_keepalived(file: &str, keepalived_file: fn(u8) -> String) -> Pair {
     let pair = Pair::new();
     for last in CLIENTS {
         let add = format!("address add {}/24 dev switch", address(last));
@@ -56,13 +75,10 @@ fn running_pair(file: &str) -> Pair {
     }
     pair.nodes.iter().for_each(await_healthy);
     let [active, standby] = &pair.nodes;
-    start_keepalived(active, 200);
+    start_keepalived(active, &keepalived_file(200));
     await_virtual_ip(active);
-    start_keepalived(standby, 150);
-    eventually("keepalived runs on the standby", || {
-        let entered = standby.shell("grep 'Entering BACKUP' /run/keepalived.log");
-        entered.is_success
-    });
+    start_keepalived(standby, &keepalived_file(150));
+    await_keepalived(standby, "Entering BACKUP");
     pair
 }
 
@@ -73,7 +89,7 @@ fn await_virtual_ip(node: &Machine) {
 }
 
 /// Connects to the virtual IP until the client is served. Returns its server and the connection.
-fn connect(switch: &Machine, last: u8) -> (String, TcpStream) {
+pub(super) fn connect(switch: &Machine, last: u8) -> (String, TcpStream) {
     let virtual_ip = SocketAddr::from((address(200), 5280));
     let greet = move || client::greet(address(last).into(), virtual_ip).ok();
     eventually_some("the client is served", || switch.host().run(greet))
@@ -170,7 +186,7 @@ fn a_restored_node_of_a_pair_gets_the_sticks_and_orders_of_the_survivor() {
 
     let restored = new_node(switch, 1);
     start_unit(&restored);
-    start_keepalived(&restored, 200);
+    start_keepalived(&restored, &keepalived_file(200));
     await_healthy(&restored);
     await_healthy(&survivor);
     survivor.ok("kill $(cat /run/keepalived.pid)");
