@@ -8,15 +8,6 @@ use crate::util::clock::Millis;
 
 /// Limits how often a repeated fault is logged, without taking a lock. Each kind of fault has its
 /// own `RateLimit`, in a `static` or beside the data that the fault concerns.
-///
-/// ```
-/// # use tcpffee::{logging::RateLimit, util::clock::Clock};
-/// static REFUSED: RateLimit = RateLimit::new();
-/// # let clock = Clock::start();
-/// if let Some(left_out) = REFUSED.admit(clock.now()) {
-///     log::warn!("a client was refused{left_out}");
-/// }
-/// ```
 #[derive(Debug)]
 pub struct RateLimit {
     every_ms: u64,

@@ -3,6 +3,7 @@
 mod failures; // with the test in keepalived's place, to stop at each step
 mod far; // a link with delay and loss
 mod foresight; // before a move, and after the return
+mod gone_clients; // whose bytes still wait for the server
 mod load; // connections in every state
 mod moves; // with keepalived
 pub(crate) mod networks; // firewalls, routes, active/active

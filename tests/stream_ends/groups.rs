@@ -36,10 +36,12 @@ fn a_gone_client_releases_its_stick_and_a_gone_server_its_slot() {
             start(2, Way::Upload, LARGE, Leaving::ResetsWithoutFin),
             start(3, Way::UnixUpload, LARGE, Leaving::ResetsWithoutFin),
             Transfer::after_receivers_fin(rig.connect_as(4, Way::Upload), SMALL),
+            Transfer::after_receivers_fin(rig.connect_as(8, Way::Upload), LARGE),
         ];
         let downloads = [
             start(5, Way::Download, LARGE, Leaving::ResetsWithoutFin),
             Transfer::after_receivers_fin(rig.connect_as(6, Way::Download), SMALL),
+            Transfer::after_receivers_fin(rig.connect_as(6, Way::Download), LARGE),
         ];
         let [living, _stalled] = rig.connect_as(7, Way::Upload);
         bulk::send(&living, SEED, LARGE).unwrap();
@@ -51,9 +53,9 @@ fn a_gone_client_releases_its_stick_and_a_gone_server_its_slot() {
                     let address = rig.block.client(client).to_string();
                     listed.split_whitespace().any(|it| it == address)
                 };
-                (1..=7).filter(has_stick).eq(5..=7)
-                    && rig.metric("group_places_taken") == 5
-                    && rig.metric("clients_tracked") == 7
+                (1..=8).filter(has_stick).eq(5..=7)
+                    && rig.metric("group_places_taken") == 6
+                    && rig.metric("clients_tracked") == 8
             });
         };
         expect_counts(&rig);

@@ -290,8 +290,13 @@ impl Session<Tcp> {
     }
 
     /// Returns the local address and port that the client has connected to.
-    pub(in crate::proxy::session) fn own_address(&self) -> Option<SocketAddr> {
+    fn own_address(&self) -> Option<SocketAddr> {
         let name = getsockname(&self.transport.client.socket).ok()?;
-        SocketAddr::try_from(name).ok()
+        let mut address = SocketAddr::try_from(name).ok()?;
+        // An evacuation recreates the socket of a gone client without its port.
+        if address.port() == 0 {
+            address.set_port(self.port);
+        }
+        Some(address)
     }
 }

@@ -8,7 +8,7 @@
 
 use std::time::Duration;
 
-use super::{Stage, Tcp};
+use super::{SIDES, Stage, Tcp};
 use crate::proxy::End;
 use crate::proxy::session::{Session, Side, State, Step, Transport};
 use crate::proxy::sockets::direction::Flow;
@@ -23,8 +23,6 @@ const POLL: (Duration, Duration) = (Duration::from_millis(10), Duration::from_se
 const SHORT_STREAM: u64 = 32 * 1024;
 /// A connection that has lingered for this long counts towards the connection limits again.
 const STALLED_AFTER: Duration = Duration::from_secs(1);
-
-const SIDES: [Side; 2] = [Side::Client, Side::Target];
 
 impl Session<Tcp> {
     /// Ends a connection whose streams have both ended, or lets it linger. `flows_before` has the
@@ -99,6 +97,8 @@ impl Session<Tcp> {
             End::Shutdown | End::DrainTimeout => self.is_lingering(),
             // This server must get no more bytes, because its client may use another group by now.
             End::GroupDisabled | End::Failback => self.is_lingering() && Tcp::has_server_left(self),
+            // The client's address is gone, but the server may still be reachable.
+            End::NotMoved => self.is_lingering() && self.has_closed(Side::Client),
             _ => false,
         }
     }

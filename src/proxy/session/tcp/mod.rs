@@ -43,6 +43,8 @@ use crate::util::clock::Millis;
 use flush::Wait;
 use hang_up::Reception;
 
+const SIDES: [Side; 2] = [Side::Client, Side::Target];
+
 /// The largest number of unanswered keep-alive probes that Linux allows before it drops a
 /// connection (TCP_KEEPCNT).
 const MAX_PROBES: u64 = 127;
@@ -246,6 +248,21 @@ impl Session<Tcp> {
     /// Returns whether the FIN of `sender` has arrived before any reset.
     fn has_fin_from(&self, sender: Side) -> bool {
         self.stream(sender).is_some_and(|it| it.has_fin)
+    }
+
+    /// Returns whether `side` has sent its FIN, and has acknowledged ours. Such a connection gets no
+    /// more keep-alive probes, so no reset would show that the peer is gone.
+    fn has_closed(&self, side: Side) -> bool {
+        let [to_client, to_target] = self.transport.flows();
+        let (to, from) = match side {
+            Side::Client => (to_client, to_target),
+            Side::Target => (to_target, to_client),
+        };
+        to == Flow::Ended
+            && (from == Flow::Ended || self.has_fin_from(side))
+            && self
+                .stream(side)
+                .is_some_and(|it| it.unacknowledged_bytes() == 0)
     }
 }
 
@@ -477,9 +494,7 @@ impl Transport for Tcp {
 
     fn has_server_left(session: &Session<Tcp>) -> bool {
         session.target.as_ref().is_some_and(|it| {
-            it.is_reset
-                || it.is_closed_unix_socket()
-                || (session.transport.is_closed_both_ways() && it.unacknowledged_bytes() == 0)
+            it.is_reset || it.is_closed_unix_socket() || session.has_closed(Side::Target)
         })
     }
 

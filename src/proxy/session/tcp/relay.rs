@@ -15,7 +15,7 @@ use crate::proxy::worker::Context;
 use crate::proxy::worker::arena::Subject;
 use crate::util::clock::Millis;
 
-use super::{Relay, Stage, Tcp, probing_time};
+use super::{Relay, SIDES, Stage, Tcp, probing_time};
 
 /// The age of a connection at which keep-alive is enabled on the target's socket. Most connections
 /// end earlier, which saves five system calls. The delay does no harm, because the kernel sends the
@@ -93,6 +93,8 @@ impl Session<Tcp> {
         let survivor = self.survivor();
         if let Some(survivor) = survivor {
             self.wait_for(cx, survivor);
+        } else if let Some(gone) = SIDES.into_iter().find(|&it| self.has_closed(it)) {
+            self.release_gone_side(cx, gone);
         }
         let is_reset = survivor.is_some();
         if has_flow_changed || is_reset {
