@@ -82,6 +82,8 @@ pub(crate) struct Orders {
     removed: BTreeSet<u64>,
     /// The [`IdentityChanges::heirs`] whose orders have yet to be compared with the Raft log.
     heirs: Vec<(u64, u64)>,
+    /// The removed groups that have an heir. Their orders end even if they are kept.
+    inherited_from: BTreeSet<u64>,
     /// The drain, disable and enable orders in the Raft log, as this node last applied them. `None`
     /// until it first applies them, which needs a lease.
     followed: Option<BTreeMap<u64, LoggedOrder>>,
@@ -193,11 +195,38 @@ impl Orders {
             if stated.contains(&group) {
                 self.removed.insert(group);
             } else if let Some(order) = self.latest(group, logged).filter(|it| it.is_plain()) {
-                match self.unsent.get_mut(&group) {
-                    Some(unsent) => unsent.order = order.without_plain(),
-                    None => self.derive(order.without_plain(), logged),
-                }
+                self.replace(order.without_plain(), logged);
             }
+        }
+    }
+
+    /// Ends the orders that have gone to an heir, once no node can have their former groups. A node
+    /// that is down may return with its old file.
+    fn end_inherited(&mut self, groups: &[OwnOrder], log: &LogView) {
+        let (members, logged) = (log.agreed.members.values(), &log.roles.orders);
+        self.inherited_from
+            .retain(|&old| groups.iter().all(|it| it.order.group != old));
+        if self.inherited_from.is_empty() || members.clone().any(|it| !it.present) {
+            return;
+        }
+        let stated = members.flat_map(|it| &it.config.groups);
+        let stated = BTreeSet::from_iter(stated.filter_map(|it| it.identity));
+        for group in &self.inherited_from - &stated {
+            self.inherited_from.remove(&group);
+            if self
+                .latest(group, logged)
+                .is_some_and(GroupOrder::keeps_out)
+            {
+                self.replace(GroupOrder::lasting(group, None), logged);
+            }
+        }
+    }
+
+    /// Puts `order` in place of its group's queued order, or else queues it.
+    fn replace(&mut self, order: GroupOrder, logged: &BTreeMap<u64, LoggedOrder>) {
+        match self.unsent.get_mut(&order.group) {
+            Some(unsent) => unsent.order = order,
+            None => self.derive(order, logged),
         }
     }
 
@@ -236,6 +265,7 @@ impl Orders {
             self.queue_operator_order(order, stick_id);
         }
         for &(old, heir) in &changes.heirs {
+            self.inherited_from.insert(old);
             match self.unsent.get(&old).filter(|it| it.is_from_operator()) {
                 Some(unsent) => self.queue_operator_order(inherited(unsent.order, heir), NO_GROUP),
                 None => self.heirs.push((old, heir)),
@@ -308,6 +338,7 @@ impl Orders {
             self.removed.extend(plain.map(|(group, _)| group));
         }
         self.end_plain_of_removed(groups, log);
+        self.end_inherited(groups, log);
         let changes = Vec::from_iter(stated.iter().filter_map(|it| self.follow(**it, logged)));
         let keeps_removed = member.is_some_and(|it| it.config.has_details());
         let has_news =

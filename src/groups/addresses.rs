@@ -96,11 +96,6 @@ impl NameAddresses {
         self.order.load().to_vec()
     }
 
-    /// Returns all addresses except the address in use, in the order in which they are tried.
-    pub fn avoided(&self) -> Vec<IpAddr> {
-        self.order.load().iter().skip(1).copied().collect()
-    }
-
     fn change(&self, edit: impl Fn(&mut Vec<IpAddr>)) {
         let edited = |order: &Arc<Vec<IpAddr>>| {
             let mut order = order.to_vec();

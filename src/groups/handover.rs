@@ -24,12 +24,9 @@ pub struct HandedGroup {
     up_since: Option<Millis>,
     /// The number of failed connects, keyed by the target's configured address.
     failed_connects: BTreeMap<String, u64>,
-    /// For each host name, its addresses other than the address in use. It is read only if
-    /// `addresses` lacks the name.
+    /// Always empty. It is sent because 0.7.1 and earlier versions require the field.
     avoided: BTreeMap<String, Vec<IpAddr>>,
-    /// For each host name, all of its addresses, beginning with the address in use. The map is
-    /// empty if the old process runs an older version, which sends only the field `avoided`.
-    #[serde(default)]
+    /// For each host name, all of its addresses, beginning with the address in use.
     addresses: BTreeMap<String, Vec<IpAddr>>,
 }
 
@@ -55,17 +52,15 @@ impl Group {
             let (status, reason) = shared.with_reason();
             (status, reason.to_string())
         };
-        let (mut failed_connects, mut avoided) = (BTreeMap::new(), BTreeMap::new());
-        let mut addresses = BTreeMap::new();
+        let (mut failed_connects, mut addresses) = (BTreeMap::new(), BTreeMap::new());
         for (_, target) in self.targets.all_used() {
             if let count @ 1.. = target.state.failed_connects() {
                 failed_connects.insert(target.configured.to_string(), count);
             }
             if let TargetAddr::Name { host, .. } = &target.configured
-                && !avoided.contains_key(host)
+                && !addresses.contains_key(host)
                 && let Some(name) = target.name()
             {
-                avoided.insert(host.clone(), name.avoided());
                 addresses.insert(host.clone(), name.order());
             }
         }
@@ -78,7 +73,7 @@ impl Group {
             draining_since: self.counters.draining_since(),
             up_since: self.counters.up_since(),
             failed_connects,
-            avoided,
+            avoided: BTreeMap::new(),
             addresses,
         }
     }
@@ -100,12 +95,9 @@ impl Group {
         for (_, target) in self.targets.firsts() {
             if let TargetAddr::Name { host, .. } = &target.configured
                 && let Some(name) = target.name()
+                && let Some(order) = handed.addresses.get(host)
             {
-                if let Some(order) = handed.addresses.get(host) {
-                    name.prefer(order);
-                } else if let Some(avoided) = handed.avoided.get(host) {
-                    name.avoid(avoided);
-                }
+                name.prefer(order);
             }
         }
     }

@@ -107,7 +107,13 @@ impl GroupManager {
             // Take each unsent drain or disable order from the running group, if that group exists.
             for (group, identity) in generation.identified_groups() {
                 if unsent.remove(&identity).is_some() {
-                    orders.give(OwnOrder::of(group, identity), false);
+                    // Log a saved `enable` as such, so that it outranks an inherited order. But after
+                    // a restart, it must not override this node's file.
+                    let own = OwnOrder::of(group, identity);
+                    orders.give(
+                        own,
+                        own.order.status.is_none() && own.configured == Status::Up,
+                    );
                 }
             }
             for (group, lasting) in unsent {

@@ -14,6 +14,7 @@ in_both_layouts! {
     a_plain_order_outlasts_reloads_restarts_and_crashes_until_enable,
     only_a_kept_order_outlasts_the_removal_of_its_group,
     a_renamed_service_inherits_the_orders_and_a_second_service_does_not,
+    an_inherited_order_does_not_stay_with_the_former_name,
 }
 
 fn nodes(site: &Site) -> Vec<usize> {
@@ -128,6 +129,67 @@ fn a_renamed_service_inherits_the_orders_and_a_second_service_does_not(mut site:
     reload(&mut site, &all, &format!("{TOP_LEVEL}{second}"));
     check(&site, Some("ftp"), ALL_UP);
     check(&site, None, ["Draining", "Up", "Up"]);
+}
+
+fn an_inherited_order_does_not_stay_with_the_former_name(mut site: Site) {
+    site.start(TOP_LEVEL);
+    let all = nodes(&site);
+    order(&site, "disable --keep", 1);
+    let renamed = format!("[services.ftp]\n{}", TOP_LEVEL.replace("5290", "5291"));
+    reload(&mut site, &all, &renamed);
+    await_log(&site);
+    reload(&mut site, &all, &format!("{TOP_LEVEL}{renamed}"));
+    await_log(&site);
+    wait_statuses(&site, &all, Some("ftp"), &["Up", "Disabled", "Up"]);
+    wait_statuses(&site, &all, None, &ALL_UP);
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_node_that_was_down_during_a_rename_keeps_its_kept_order() {
+    let mut site = Site::new(&[1, 2, 3]);
+    site.start(TOP_LEVEL);
+    order(&site, "disable --keep", 1);
+    site.cluster.node_mut(3).stop();
+    reload(&mut site, &[1, 2], &format!("[services.ftp]\n{TOP_LEVEL}"));
+    site.command(&format!("enable --host {}", network::server(2)));
+    site.cluster
+        .node_mut(3)
+        .launch(&config(site.peers, TOP_LEVEL));
+    site.cluster.node_mut(3).wait_ready();
+    await_log(&site);
+    let group = site.page_of(3, &format!("groups/{}", network::server(1)));
+    assert_eq!(group["status"], "Disabled", "{group}");
+    assert!(group["reason"].to_string().contains("--keep"), "{group}");
+}
+
+#[test]
+#[ignore = "needs root"]
+fn an_enable_from_the_standalone_time_wins_over_an_inherited_order() {
+    let mut site = Site::new(&[1, 2]);
+    site.start(TOP_LEVEL);
+    order(&site, "drain", 0);
+    order(&site, "disable", 1);
+    await_log(&site);
+    site.cluster.kill(&[1, 2]);
+    let renamed = format!("[services.ftp]\n{TOP_LEVEL}");
+    site.cluster.node_mut(2).launch(&config(&[], &renamed));
+    site.cluster.node_mut(2).wait_ready();
+    order(&site, "enable", 1);
+    site.cluster.node_mut(2).stop();
+
+    for (node, file) in [(2, renamed.as_str()), (1, TOP_LEVEL)] {
+        site.cluster
+            .node_mut(node)
+            .launch(&config(site.peers, file));
+    }
+    for node in [1, 2] {
+        site.cluster.node_mut(node).wait_ready();
+    }
+    await_log(&site);
+    reload(&mut site, &[1], &renamed);
+    await_log(&site);
+    wait_statuses(&site, &[1, 2], Some("ftp"), &["Draining", "Up", "Up"]);
 }
 
 #[test]

@@ -58,7 +58,6 @@ struct SavedGroup {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     stick_id: Option<u32>,
     /// The group's id in a cluster's stick table. If it is `None`, `number` is used as that id.
-    /// That is the case while some nodes run a version that cannot renumber groups.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     cluster_id: Option<StickId>,
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -88,7 +88,7 @@ impl Forecaster<'_> {
                 return self.choose(forecast, key, port, Cause::LeavesGroup);
             }
             Some(Obstacle::Settings) if key.ip.is_everybody() => "of key = \"everybody\"",
-            Some(Obstacle::Settings) => "of no_quorum = \"refuse\", or a node of an old version",
+            Some(Obstacle::Settings) => "of no_quorum = \"refuse\"",
             Some(Obstacle::Discovered) => "the group comes from discover",
             Some(Obstacle::ConnectedElsewhere) => "it has a connection at another node",
             Some(Obstacle::NoWorkingGroup) => "no working group of this node takes it",
