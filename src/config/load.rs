@@ -151,6 +151,7 @@ pub(super) fn load_with(
         }
         Some(config)
     });
+    parser_memory::release_after(text);
     let mut warnings = env.warnings.clone();
     warnings.extend(report.finish()?);
     let config = config.expect("without errors there is a configuration");

@@ -1,6 +1,6 @@
-//! Estimates the memory that the TOML parser would need for a text, without parsing the text.
+//! Limits the memory that the TOML parser takes, and gives it back afterwards.
 //!
-//! The size of a file says little about that: 16 MiB of `{},` take several GiB.
+//! The size of a file says little about that memory: 16 MiB of `{},` take several GiB.
 
 use toml_parser::Source;
 use toml_parser::lexer::TokenKind;
@@ -14,6 +14,21 @@ const TOKEN_BYTES: u64 = 64;
 const KEY_BYTES: u64 = 4 * TOKEN_BYTES;
 /// The parser's additional memory for a table or an array.
 const TABLE_BYTES: u64 = 20 * TOKEN_BYTES;
+
+/// The size from which a text leaves megabytes of freed memory behind.
+const LARGE_TEXT_BYTES: usize = 256 << 10;
+
+/// Returns the freed memory to the system after a large `text` has been parsed. glibc would keep it,
+/// and each reload could add more.
+pub(super) fn release_after(text: &str) {
+    if text.len() >= LARGE_TEXT_BYTES {
+        // SAFETY: malloc_trim has no preconditions, and touches only free memory.
+        #[cfg(target_env = "gnu")]
+        unsafe {
+            libc::malloc_trim(0);
+        }
+    }
+}
 
 /// Returns whether parsing `text` would take more than [`MAX_BYTES`].
 pub(super) fn is_exceeded_by(text: &str) -> bool {

@@ -30,6 +30,23 @@ fn a_message_arrives_whose_reset_came_before_the_accept() {
 }
 
 #[test]
+fn a_header_that_comes_together_with_its_reset_does_not_wait_in_the_queue() {
+    let rig = Rig::of_program(binary(), |it, block| {
+        it.set("accept_proxy_from", block.client(0).to_string())
+            .set("queue_timeout", 200)
+            .group_set(0, "max_connections", 1)
+    });
+    let _first = rig.connect_as(1, Way::Upload);
+    let mut stream = client::connect(rig.block.client(0), rig.block.listener(TCP_PORT)).unwrap();
+    eventually("it is accepted", || rig.metric("connections") == 2);
+    rig.proxy.pause();
+    stream.write_all(HEADER.as_bytes()).unwrap();
+    client::reset(stream);
+    rig.proxy.signal(Signal::CONT);
+    assert_eq!(rig.ends(1), ["client_left"]);
+}
+
+#[test]
 fn a_queued_client_that_resets_stays_only_if_it_has_sent_data() {
     let rig = Rig::of_program(binary(), |it, block| {
         it.set("accept_proxy_optional_from", block.client(0).to_string())

@@ -394,8 +394,12 @@ impl<T: Transport> Session<T> {
     /// Continues the session according to its state, after one of its sockets may have become
     /// ready.
     fn advance(&mut self, cx: &mut Context) -> Step {
+        // One event can bring both the client's first bytes, which end such a state, and its reset.
+        if matches!(self.state, State::Own(_)) {
+            T::advance(self, cx)?;
+        }
         match self.state {
-            State::Own(_) => T::advance(self, cx),
+            State::Own(_) => Ok(()),
             _ if self.transport.is_reset() && self.transport.has_left() => Err(End::ClientLeft),
             // Check here whether the client has closed the connection, because nothing else reads
             // its socket during these pauses.
