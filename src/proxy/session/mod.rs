@@ -163,7 +163,7 @@ pub trait Transport: Sized {
     }
     /// Returns how long the server has been silent, and what it has left unacknowledged.
     fn server_state(session: &Session<Self>, now: Millis) -> PeerState;
-    /// Returns the reason with which a session ends that is told to end with `end`.
+    /// Returns the end reason to record when the session is closed for the reason `end`.
     fn final_end(_session: &Session<Self>, end: End) -> End {
         end
     }

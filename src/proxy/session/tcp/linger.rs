@@ -90,7 +90,7 @@ impl Session<Tcp> {
         Ok(())
     }
 
-    /// Returns whether a session that is told to end with `end` may close normally instead, so that
+    /// Returns whether the session may close normally despite the end reason `end`, so that
     /// the kernel delivers its last bytes.
     pub(super) fn may_leave_rest_to_kernel(&self, end: End) -> bool {
         match end {

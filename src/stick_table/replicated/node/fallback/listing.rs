@@ -55,7 +55,7 @@ impl Fallback {
         own.or_else(|| self.as_shown(self.cx.replica.get(key, now)?, now))
     }
 
-    /// Shows a stick as held if this node has connections that the log does not know of yet.
+    /// Shows a stick as held if this node has connections that are not in the Raft log yet.
     pub fn with_own_connections(&self, entry: EntryView) -> EntryView {
         let is_open = |it: &LocalEntry| it.open > 0 && it.group == entry.group;
         if !self.records.has_entry(entry.key.as_ref(), is_open) {
