@@ -27,6 +27,7 @@ pub struct HandedGroup {
     /// Always empty. It is sent because 0.7.1 and earlier versions require the field.
     avoided: BTreeMap<String, Vec<IpAddr>>,
     /// For each host name, all of its addresses, beginning with the address in use.
+    #[serde(default)]
     addresses: BTreeMap<String, Vec<IpAddr>>,
 }
 
