@@ -265,17 +265,15 @@ fn answers_that_fail_or_are_not_whole_remove_nobody() {
     });
 }
 
-/// `getaddrinfo` reports "no such name" for both names, because neither exists without the search
-/// domain.
-#[test]
-#[ignore = "takes long, needs root"]
-fn an_outage_behind_a_search_domain_is_told_from_an_empty_name() {
-    on_a_host(|_| {
+/// One name begins to fail, and another loses its address. `getaddrinfo` reports "no such name" for
+/// both, because neither exists without the search domain.
+fn expect_outage_is_told_from_an_empty_name(manner: Manner, restarts: bool) {
+    on_a_host(move |_| {
         let names = NameServer::with_search_domain("test");
         let (labels, server) = (["failing", "empty"], [Ipv4Addr::new(127, 0, 0, 2)]);
         let mut file = "expiration = 60\n".to_owned();
         for (port, label) in (5280..).zip(labels) {
-            names.set(label, &server, Manner::Whole);
+            names.set(label, &server, manner);
             file +=
                 &format!("services.{label} = {{ ports = {port}, discover = '{label}.prod' }}\n");
         }
@@ -283,6 +281,11 @@ fn an_outage_behind_a_search_domain_is_told_from_an_empty_name() {
         eventually("both are found", || count(&scene, "Up") == 2);
         names.set("failing", &server, Manner::Failing);
         names.set("empty", &server[..0], Manner::Whole);
+        let scene = if restarts {
+            scene.restart(&file)
+        } else {
+            scene
+        };
         // The server does not run. An address that has left DNS stays out once a probe has failed.
         eventually("one group is out", || count(&scene, "Up") < 2);
         names.wait_until_looked_up(&labels);
@@ -290,6 +293,24 @@ fn an_outage_behind_a_search_domain_is_told_from_an_empty_name() {
         let up = groups.iter().filter(|it| it["status"] == "Up");
         assert_eq!(Vec::from_iter(up.map(|it| &it["service"])), ["failing"]);
     });
+}
+
+#[test]
+#[ignore = "takes long, needs root"]
+fn an_outage_behind_a_search_domain_is_told_from_an_empty_name() {
+    expect_outage_is_told_from_an_empty_name(Manner::Whole, false);
+}
+
+#[test]
+#[ignore = "takes long, needs root"]
+fn an_outage_of_an_alias_is_told_from_an_empty_name() {
+    expect_outage_is_told_from_an_empty_name(Manner::Alias, false);
+}
+
+#[test]
+#[ignore = "takes long, needs root"]
+fn an_outage_is_told_from_an_empty_name_after_a_restart() {
+    expect_outage_is_told_from_an_empty_name(Manner::Whole, true);
 }
 
 #[test]

@@ -12,6 +12,9 @@ use crate::support::rng::Rng;
 
 const HEADER: usize = 12;
 const TYPE_A: u8 = 1;
+const TYPE_CNAME: u8 = 5;
+/// The target of every alias, `cloud.invalid`, as a DNS message writes it.
+const ALIAS_TARGET: &[u8] = b"\x05cloud\x07invalid\0";
 /// The flags of an answer with the code NXDOMAIN.
 const NO_SUCH_NAME: [u8; 2] = [0x85, 0x83];
 
@@ -19,6 +22,8 @@ const NO_SUCH_NAME: [u8; 2] = [0x85, 0x83];
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Manner {
     Whole,
+    /// A CNAME record, and all addresses as those of its target, which is outside the zone.
+    Alias,
     /// One address at random.
     OneOfThem,
     /// SERVFAIL for the A question.
@@ -141,26 +146,25 @@ fn answer(query: &[u8], names: &mut HashMap<String, Name>, rng: &mut Rng) -> Opt
         _ => {}
     }
     answer[7] = listed.len() as u8;
+    let mut owner = HEADER as u8;
+    if name.manner == Manner::Alias {
+        answer[7] += 1;
+        answer.extend(record_header(owner, TYPE_CNAME, ALIAS_TARGET));
+        owner = answer.len() as u8;
+        answer.extend(ALIAS_TARGET);
+    }
     for address in listed {
         let octets = match address {
             IpAddr::V4(it) => it.octets().to_vec(),
             IpAddr::V6(it) => it.octets().to_vec(),
         };
-        answer.extend([
-            0xc0,
-            HEADER as u8,
-            0,
-            kind,
-            0,
-            1,
-            0,
-            0,
-            0,
-            0,
-            0,
-            octets.len() as u8,
-        ]);
+        answer.extend(record_header(owner, kind, &octets));
         answer.extend(octets);
     }
     Some(answer)
+}
+
+/// Returns the bytes before a record's `data`. `owner` is the offset of the record's name.
+fn record_header(owner: u8, kind: u8, data: &[u8]) -> [u8; 12] {
+    [0xc0, owner, 0, kind, 0, 1, 0, 0, 0, 0, 0, data.len() as u8]
 }

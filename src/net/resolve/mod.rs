@@ -111,7 +111,7 @@ pub struct ResolvedName {
     /// The addresses from the last successful look-up; never an empty list. `None` until the name
     /// is resolved.
     pub found: ArcSwapOption<Vec<IpAddr>>,
-    /// The name under which the host was last found, with its search domain.
+    /// The name under which the host was last found: with its search domain, or an alias's target.
     full_name: ArcSwapOption<String>,
 }
 

@@ -4,6 +4,7 @@
 #include <netdb.h>
 #include <netinet/in.h>
 #include <resolv.h>
+#include <stddef.h>
 
 /* Returns 1 if the name has records of the type, 0 if DNS answers that it has none, and -1 if the
  * query fails. */
@@ -13,4 +14,9 @@ int tcpffee_has_records(const char *name, int type) {
         return 1;
     }
     return h_errno == HOST_NOT_FOUND || h_errno == NO_DATA ? 0 : -1;
+}
+
+/* Returns the search domain with this index, or NULL after the last one. */
+const char *tcpffee_search_domain(int index) {
+    return index >= 0 && index < MAXDNSRCH && res_init() == 0 ? _res.dnsrch[index] : NULL;
 }

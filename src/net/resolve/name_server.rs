@@ -4,7 +4,7 @@
 //! a DNS outage looks like "no such name" if `myhostname` follows `dns` in `/etc/nsswitch.conf`, or
 //! if another spelling of the name does not exist.
 
-use std::ffi::{CString, c_char, c_int};
+use std::ffi::{CStr, CString, c_char, c_int};
 use std::io;
 
 const TYPE_A: c_int = 1;
@@ -13,28 +13,57 @@ const TYPE_AAAA: c_int = 28;
 unsafe extern "C" {
     /// Defined in `name_server.c`.
     fn tcpffee_has_records(name: *const c_char, record_type: c_int) -> c_int;
+    /// Defined in `name_server.c`.
+    safe fn tcpffee_search_domain(index: c_int) -> *const c_char;
 }
 
-/// Returns whether DNS has an address of `family` for `full_name`. Uses no search domain. On a host
-/// that does not use DNS, returns `false` without a query.
+/// Returns whether DNS has an address of `family` for `host`, which was last found as `found_as`.
+/// On a host that does not use DNS, returns `false` without a query.
 ///
 /// # Errors
-/// Fails unless a name server answers with NOERROR or NXDOMAIN.
-pub(super) fn has_address(full_name: &str, family: i32) -> io::Result<bool> {
+/// Fails unless a name server answers each query with NOERROR or NXDOMAIN.
+pub(super) fn has_address(host: &str, found_as: Option<&str>, family: i32) -> io::Result<bool> {
     if !uses_dns(&std::fs::read_to_string("/etc/nsswitch.conf").unwrap_or_default()) {
         return Ok(false);
     }
-    let name = CString::new(full_name)?;
     let record_type = if family == libc::AF_INET {
         TYPE_A
     } else {
         TYPE_AAAA
     };
-    // SAFETY: `name` ends with a zero byte, and outlives the call. Each thread has its own resolver.
-    match unsafe { tcpffee_has_records(name.as_ptr(), record_type) } {
-        -1 => Err(io::Error::other("no name server answers")),
-        found => Ok(found == 1),
+    for name in names_to_ask(host, found_as, &search_domains()) {
+        let name = CString::new(name)?;
+        // SAFETY: `name` ends with a zero byte, and outlives the call. Each thread has its own resolver.
+        match unsafe { tcpffee_has_records(name.as_ptr(), record_type) } {
+            0 => {}
+            1 => return Ok(true),
+            _ => return Err(io::Error::other("no name server answers")),
+        }
     }
+    Ok(false)
+}
+
+/// Returns the spelling of `host` under which it was last found, or else all its spellings and
+/// `found_as`. An alias's target is not enough: its name servers may answer while the alias's fail.
+fn names_to_ask(host: &str, found_as: Option<&str>, search_domains: &[String]) -> Vec<String> {
+    let domains = search_domains.iter().filter(|_| !host.ends_with('.'));
+    let mut names = Vec::from_iter(domains.map(|it| format!("{host}.{}", it.trim_matches('.'))));
+    names.push(host.to_owned());
+    let is_found = |it: &&String| found_as.is_some_and(|name| it.eq_ignore_ascii_case(name));
+    let found = names.iter().find(is_found).cloned();
+    // The C library shows only six search domains, so `found_as` may be in a later one.
+    names.extend(found_as.map(str::to_owned));
+    found.map_or(names, |it| vec![it])
+}
+
+fn search_domains() -> Vec<String> {
+    let domains = (0..).map(|index| tcpffee_search_domain(index));
+    let copy = |domain| {
+        // SAFETY: the text ends with a zero byte, and is copied before this thread's resolver changes.
+        let domain = unsafe { CStr::from_ptr(domain) };
+        domain.to_string_lossy().into_owned()
+    };
+    domains.take_while(|it| !it.is_null()).map(copy).collect()
 }
 
 /// Returns whether this text of `/etc/nsswitch.conf` lets host names come from DNS.
@@ -50,6 +79,21 @@ fn uses_dns(nsswitch: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn all_spellings_are_asked_unless_one_of_them_was_found() {
+        let domains = ["one.test.", "two"].map(String::from);
+        for (host, found_as, expected) in [
+            ("db", Some("DB.two"), "db.two"),
+            ("db", Some("db"), "db"),
+            ("db", None, "db.one.test db.two db"),
+            ("db", Some("db.seven"), "db.one.test db.two db db.seven"),
+            ("db.test.", Some("cloud.test"), "db.test. cloud.test"),
+        ] {
+            let names = names_to_ask(host, found_as, &domains);
+            assert_eq!(names.join(" "), expected, "{found_as:?}");
+        }
+    }
 
     #[test]
     fn dns_is_used_unless_the_line_for_hosts_omits_it() {

@@ -24,7 +24,7 @@ pub(super) fn look_up(name: &ResolvedName, before: &[IpAddr]) -> io::Result<Vec<
     };
     let dns_has = |family| {
         let full_name = name.full_name.load_full();
-        name_server::has_address(full_name.as_deref().unwrap_or(&name.host), family)
+        name_server::has_address(&name.host, full_name.as_deref().map(String::as_str), family)
     };
     look_up_with(addresses, dns_has, before)
 }
