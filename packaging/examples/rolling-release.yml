@@ -82,7 +82,7 @@
       block:
         # Each attempt moves the newly idle clients. Only an attempt that has merely timed out is repeated.
         - name: Move idle clients until the server is empty
-          ansible.builtin.shell: "{{ rebalance }}; {{ drain }} --wait --timeout 2"
+          ansible.builtin.shell: "{{ rebalance }} || echo 'cannot move the clients' >&2; {{ drain }} --wait --timeout 2"
           delegate_to: "{{ proxy }}"
           register: emptied
           until: emptied is succeeded or 'do not stop' in emptied.stderr or 'is not empty' not in emptied.stderr
@@ -100,7 +100,8 @@
         # The server runs on. Unless it is the last working one, it stays drained until you enable it.
         - name: Stop the release
           ansible.builtin.fail: { msg: "{{ emptied.stderr }}" }
-          when: "'do not stop' in emptied.stderr or 'is not empty' not in emptied.stderr or not release_cut_clients | default(false) | bool"
+          when: emptied.stderr is search('do not stop|cannot move the clients') or 'is not empty' not in emptied.stderr
+            or not release_cut_clients | default(false) | bool
 
         - name: Give the remaining clients another server when they reconnect
           ansible.builtin.command: tcpffee disable --host {{ server_address | quote }} --keep

@@ -286,6 +286,18 @@ fn a_release_cuts_clients_only_after_a_timeout() {
 
 #[test]
 #[ignore = "needs ansible-core"]
+fn a_release_cuts_no_client_if_it_cannot_move_the_idle_ones() {
+    let farm = Farm::start(&[SLOW_CHECK; 2], Release::Good);
+    let (_, stream) = client::greet(farm.block.client(0), farm.block.listener(PORT))
+        .expect("the client is served");
+    let variables = "release_idle_seconds=ten release_drain_seconds=1 release_cut_clients=true";
+    expect(&farm.release(&["-e", variables]), 2, &["Stop the release"]);
+    assert_eq!(farm.restarts(), []);
+    client::exchange(&stream, b"hello").expect("the client is still connected");
+}
+
+#[test]
+#[ignore = "needs ansible-core"]
 fn a_release_does_not_begin_if_a_server_has_no_check_that_counts() {
     let farm = Farm::start(&[SLOW_CHECK, "fall_action = 'Up'"], Release::Good);
     expect(&farm.release(&[]), 2, &["needs a health check"]);
