@@ -198,6 +198,7 @@ impl Proxy {
         let shared = Arc::new(Shared {
             generation: ArcSwap::from_pointee(empty),
             access: AccessLists::default(),
+            removed_names: Default::default(),
             sticks: Sticks::new(parts.sticks),
             registry: parts.registry,
             key_type: parts.key_type,
@@ -414,6 +415,8 @@ impl Proxy {
         let generation = Arc::new(generation);
         self.shared.set_slot_limits(&generation);
         self.shared.access.replace(&old.config, &generation.config);
+        let removed_names = &self.shared.removed_names;
+        removed_names.update(&old.groups, &generation.groups);
         self.shared.generation.store(Arc::clone(&generation));
         self.shared.lift_slot_limits(&generation, old);
         registry.forget_unused_targets();

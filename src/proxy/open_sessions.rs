@@ -1,6 +1,7 @@
 //! Lists, counts and closes open sessions for operator commands. Each worker handles its own
 //! sessions, as a task in its event loop.
 
+use std::collections::HashSet;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
@@ -78,7 +79,7 @@ impl View {
     /// prints it, wins over a name without its service, even if the full name is a removed group's.
     ///
     /// # Errors
-    /// There is no such group, or several configured groups have the name.
+    /// There is no such group, or several groups have the name, including removed ones.
     pub(crate) fn select_group(&self, wanted: &str) -> Result<Selection, String> {
         let groups = &self.generation().groups;
         let has_full_name = |it: &Group| it.settings.full_name().as_deref() == Some(wanted);
@@ -90,6 +91,13 @@ impl View {
             let count = self.count_sessions(&removed, false);
             if count.map_err(|busy| busy.to_string())? > 0 {
                 return Ok(removed);
+            }
+            if self.shared.removed_names.contains(wanted) {
+                let other = groups.find(wanted)?.settings.full_name();
+                return Err(format!(
+                    "{wanted:?} is also the name of a removed group; for the configured one, use {}",
+                    other.unwrap_or_default()
+                ));
             }
         }
         let id = groups.find_stick_id(wanted)?;
@@ -129,16 +137,32 @@ impl View {
         selection: &Selection,
         close: bool,
     ) -> Result<u64, WorkerBusy> {
-        let counts = self.shared.workers.iter().map(|handle| {
-            let selection = selection.clone();
+        let selection = selection.clone();
+        let counts = self.ask_workers(move |it| it.count(&selection, close))?;
+        Ok(counts.into_iter().sum())
+    }
+
+    /// Returns the servers that open sessions use, whatever has become of their groups.
+    pub(crate) fn servers_in_use(&self) -> Result<Vec<Endpoint>, WorkerBusy> {
+        let servers = self.ask_workers(Worker::servers_in_use)?;
+        Ok(servers.into_iter().flatten().collect())
+    }
+
+    /// Runs `question` on all workers at the same time, and returns their answers.
+    fn ask_workers<T: Send + 'static>(
+        &self,
+        question: impl Fn(&mut Worker) -> T + Clone + Send + 'static,
+    ) -> Result<Vec<T>, WorkerBusy> {
+        let answers = self.shared.workers.iter().map(|handle| {
+            let question = question.clone();
             // Fail if the worker is paused, because an upgrade may already have copied its sessions
             // to the new process.
-            handle.try_call(move |it| (!it.is_paused()).then(|| it.count(&selection, close)))
+            handle.try_call(move |it| (!it.is_paused()).then(|| question(it)))
         });
         let deadline = Instant::now() + WORKER_TIMEOUT;
-        let counts = Vec::from_iter(counts).into_iter();
-        let counts = counts.map(|count| count?.recv_deadline(deadline).ok()?);
-        counts.sum::<Option<u64>>().ok_or(WorkerBusy)
+        let answers = Vec::from_iter(answers).into_iter();
+        let answers = answers.map(|answer| answer?.recv_deadline(deadline).ok()?);
+        answers.collect::<Option<_>>().ok_or(WorkerBusy)
     }
 }
 
@@ -170,6 +194,12 @@ impl Worker {
             .filter(|(_, it)| it.is_selected(cx, selection));
         let described = selected.by_ref().take(most).map(|(_, it)| it.describe(cx));
         (described.collect(), selected.next().map(|(id, _)| id.index))
+    }
+
+    fn servers_in_use(&mut self) -> Vec<Endpoint> {
+        let sessions = self.sessions().0.starting_at(0);
+        let servers = HashSet::<_>::from_iter(sessions.filter_map(|(_, it)| it.endpoint()));
+        servers.into_iter().cloned().collect()
     }
 
     fn count(&mut self, selection: &Selection, close: bool) -> u64 {

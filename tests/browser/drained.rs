@@ -49,3 +49,27 @@ fn a_server_is_drained_when_its_last_group_is_and_stays_so_when_it_stops() {
     let (_, since) = reason.rsplit_once("since ").unwrap();
     assert!(Some(since) >= stopped.as_str(), "{since} {stopped}");
 }
+
+#[test]
+fn a_server_is_in_use_while_a_connection_from_before_a_reload_lasts() {
+    let file = |readers: &str, writer: &str| {
+        format!(
+            "[services.readers]\nports = 5280\nsticky = false\n{readers}\n\
+             [services.writer]\nports = 5281\nsticky = false\n{writer}"
+        )
+    };
+    let readers = "groups.first.portmap = '$a'\ngroups.second.portmap = '$b'";
+    // The writer's group gets another address, or is removed.
+    for writer in ["groups.old.portmap = '$c'", "groups.new.portmap = '$c'"] {
+        let mut scene = Scene::start(&file(readers, "groups.old.portmap = '$a'"));
+        let (_, held) = scene.open(0, 5281, b"");
+        scene.reload(&file(readers, writer));
+        scene.command("drain readers/first");
+        scene.command("drain readers/second");
+        let is_unused = |group| scene.of_group(group, "server_unused") == true;
+        eventually("the other server is unused", || is_unused("second"));
+        assert!(!is_unused("first"), "{writer}");
+        scene.close(held);
+        eventually("the server is unused", || is_unused("first"));
+    }
+}

@@ -214,14 +214,38 @@ fn the_listed_name_of_a_removed_group_wins_over_a_short_name() {
     let mut scene = Scene::start(&format!("{top_level}groups.a.portmap = '$a'"));
     let (_, of_removed) = scene.open(0, 5280, b"");
     let with_web = format!("{top_level}{}", service("web", 5281));
+    scene.reload(top_level);
     scene.reload(&with_web);
     let (_, of_configured) = scene.open(0, 5281, b"");
     let close = words("connections close --group a");
     expect(&scene.proxy.subcommand(&close), 0, &["1 connection closed"]);
     assert_reset(&of_removed);
+    expect(&scene.proxy.subcommand(&close), 1, &["use web/a"]);
     client::exchange(&of_configured, b"still open").unwrap();
 
     scene.reload(&(with_web + &service("mail", 5282)));
     expect(&scene.proxy.subcommand(&close), 1, &["more than one group"]);
     client::exchange(&of_configured, b"still open").unwrap();
+}
+
+#[test]
+fn a_short_name_closes_connections_unless_a_removed_group_had_it_too() {
+    let web = "[services.web]\nports = 5280\nsticky = false\ngroups.a.portmap = '$a'\n";
+    let mail = |group: &str| {
+        format!("{web}[services.mail]\nports = 5281\nsticky = false\ngroups.{group}.portmap = '$b'")
+    };
+    let close = words("connections close --group a");
+    let mut scene = Scene::start(&mail("b"));
+    let (_, first) = scene.open(0, 5280, b"");
+    scene.reload(web);
+    expect(&scene.proxy.subcommand(&close), 0, &["1 connection closed"]);
+    assert_reset(&first);
+
+    let (_, second) = scene.open(0, 5280, b"");
+    scene.reload(&mail("a"));
+    scene.reload(web);
+    expect(&scene.proxy.subcommand(&close), 1, &["use web/a"]);
+    client::exchange(&second, b"still open").unwrap();
+    scene.command("connections close --group web/a");
+    assert_reset(&second);
 }

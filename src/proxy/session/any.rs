@@ -9,6 +9,7 @@ use mio::event::Event;
 
 use super::{Review, Session, State, Step, Tcp, Transport, Udp};
 use crate::groups::GroupCounters;
+use crate::net::address::Endpoint;
 use crate::proxy::End;
 use crate::proxy::generation::ServiceView;
 use crate::proxy::lasting::Record;
@@ -96,6 +97,11 @@ impl AnySession {
 
     pub(in crate::proxy) fn describe(&self, cx: &Context) -> OpenSession {
         either!(self, it => it.describe(cx))
+    }
+
+    /// Returns the server that the session is connected to, or last tried to connect to.
+    pub(in crate::proxy) fn endpoint(&self) -> Option<&Endpoint> {
+        either!(self, it => it.endpoint())
     }
 }
 

@@ -11,7 +11,7 @@ use utoipa::ToSchema;
 
 use super::health::is_failing;
 use super::healthchecks::Check;
-use super::hosts::GroupsByHost;
+use super::hosts::{GroupsByHost, HostsInUse};
 use super::{Statistics, page_response, seconds};
 use crate::config::GroupId;
 use crate::groups::{self, Status, StickId};
@@ -312,7 +312,7 @@ impl Statistics {
     }
 
     /// Returns a function that gives all statistics of a group. The function examines the other groups
-    /// at most once, when it meets the first drained group.
+    /// and the open sessions at most once, and only for a drained group.
     fn describer(&self, generation: &Generation) -> impl Fn(&groups::Group) -> Group {
         let in_use = LazyCell::new(|| {
             let groups = generation.groups.iter();
@@ -320,17 +320,15 @@ impl Statistics {
                 groups.filter(|it| it.status() == Status::Up || !self.counts_of(it).drained),
             )
         });
-        // Other nodes, and the connections of removed groups, may use any server.
-        let are_all_clients_known = LazyCell::new(|| {
-            let proxy = &self.sources.proxy;
-            self.sources.cluster.is_none()
-                && proxy.groups_except(&generation.groups).connections == 0
-        });
+        // A connection outlives a reload that removes its group, or gives the group another address.
+        let connected = LazyCell::new(|| self.sources.proxy.servers_in_use().map(HostsInUse::new));
         move |group| {
             let mut whole = self.whole_group(group, generation);
             if whole.drained {
                 whole.server_used_by = in_use.sharing_with(group).next().map(groups::Group::label);
-                whole.server_unused = whole.server_used_by.is_none() && *are_all_clients_known;
+                whole.server_unused = whole.server_used_by.is_none()
+                    && self.sources.cluster.is_none()
+                    && connected.as_ref().is_ok_and(|it| !it.has_host_of(group));
             }
             whole
         }

@@ -1,9 +1,11 @@
-//! Finds the groups that share a server, such as `writer/192.0.2.7` and `readers/192.0.2.7`.
+//! Finds the groups and sessions that share a server, such as the groups `writer/192.0.2.7` and
+//! `readers/192.0.2.7`.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use crate::config::TargetAddr;
 use crate::groups::Group;
+use crate::net::address::Endpoint;
 
 /// An index of groups by the hosts of their targets.
 pub(super) struct GroupsByHost<'g>(HashMap<String, Vec<&'g Group>>);
@@ -23,6 +25,23 @@ impl<'g> GroupsByHost<'g> {
     pub fn sharing_with(&self, group: &Group) -> impl Iterator<Item = &'g Group> {
         let found = hosts(group).filter_map(|host| self.0.get(&host));
         found.flatten().copied().filter(|it| it.id != group.id)
+    }
+}
+
+/// The IP addresses and Unix sockets that open sessions use.
+pub(super) struct HostsInUse(HashSet<String>);
+
+impl HostsInUse {
+    pub fn new(servers: Vec<Endpoint>) -> HostsInUse {
+        let hosts = servers.into_iter().map(|server| match server {
+            Endpoint::Ip(address) => address.ip().to_canonical().to_string(),
+            Endpoint::Unix(path) => path.to_string(),
+        });
+        HostsInUse(hosts.collect())
+    }
+
+    pub fn has_host_of(&self, group: &Group) -> bool {
+        hosts(group).any(|host| self.0.contains(&host))
     }
 }
 
