@@ -53,7 +53,8 @@ healthchecks = [{ port = 7007, http_target = "/", interval = 0.2, fall_action = 
 ports = [7001]
 servers = ["10.77.0.100"]
 max_connections = 1
-queue_timeout = "4m"
+queue_timeout = "1h"
+expiration = "1h"
 "#;
 
 /// The guide's cluster, with more services and with IPv6.
@@ -85,7 +86,7 @@ impl Scene {
         cluster.config = (cluster.config.clone().with(add))
             .set("bind_addr", texts(["0.0.0.0", "::"]))
             .set("movable_addresses", texts(["10.77.0.200", "fd77::200"]))
-            .set("udp_timeout", "4m")
+            .set("udp_timeout", "1h")
             .set("workers", 2);
         let hosts = &cluster.network;
         let own = (1..=nodes).map(|node| (hosts.node(node), format!("fd77::{node}")));

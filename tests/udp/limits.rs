@@ -1,5 +1,7 @@
 //! Sessions count as connections, and those without an answer cannot crowd out real clients.
 
+use std::time::Duration;
+
 use crate::support::udp::WHO;
 use crate::support::wait::eventually_some;
 use crate::support::{client, netns};
@@ -47,6 +49,9 @@ fn forged_sources_displace_each_other_and_no_answered_session() {
     for number in 100..200 {
         scene.send_one_way(&steady);
         scene.send_one_way(&scene.client(number, PORT));
+        // The order of eviction has a precision of 10 ms. New sessions must not take all places
+        // within that time.
+        std::thread::sleep(Duration::from_millis(3));
     }
     answered.ask();
     assert_eq!(number(&proxy, "/totals/accepted"), 102);
