@@ -6,7 +6,7 @@ use crate::services::cluster::config;
 use crate::support::backend::Conn;
 use crate::support::cluster::{TestCluster, api, network};
 use crate::support::udp::{UdpClient, UdpServer};
-use crate::support::{Backend, client, eventually};
+use crate::support::{Backend, client, eventually, named_service};
 
 pub const PORT: u16 = 5290;
 pub const SECOND: u16 = 5291;
@@ -124,7 +124,11 @@ impl Site {
     /// Imports one stick for each of `clients`, with so many seconds left.
     pub fn import(&self, clients: std::ops::Range<u32>, group: u32, seconds: u32) {
         let path = self.cluster.node(1).path("import");
-        let lines = clients.map(|it| format!("{} {group} {seconds}\n", network::client(it)));
+        let lines = clients.map(|client| {
+            let (key, group) = (network::client(client).to_string(), group.to_string());
+            let words = named_service::arguments(&["--key", &key, "--group", &group]);
+            format!("{} {} {seconds}\n", words[1], words[3])
+        });
         std::fs::write(&path, String::from_iter(lines)).unwrap();
         self.expect(
             &format!("sticks import {}", path.display()),

@@ -3,7 +3,7 @@
 use crate::layouts::{Site, in_both_layouts};
 use crate::services::cluster::config;
 use crate::support::cluster::network;
-use crate::support::eventually;
+use crate::support::{eventually, named_service};
 
 const TOP_LEVEL: &str = "ports = 5290\nservers = ['$0', '$1', '$2']\n";
 const WITHOUT_TWO: &str = "ports = 5290\nservers = ['$2']\n";
@@ -34,7 +34,10 @@ fn wait_statuses(site: &Site, nodes: &[usize], service: Option<&str>, wanted: &[
     let statuses = |node| {
         let page = site.page_of(node, "groups");
         let groups = page.as_array().unwrap().iter();
-        let mut groups = Vec::from_iter(groups.filter(|it| it["service"].as_str() == service));
+        let mut groups = Vec::from_iter(groups.filter(|it| {
+            let name = it["service"].as_str();
+            name.filter(|&name| name != named_service::SERVICE) == service
+        }));
         groups.sort_by_key(|it| it["name"].to_string());
         Vec::from_iter(groups.iter().map(|it| it["status"].clone()))
     };

@@ -14,7 +14,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use sha2::{Digest, Sha256};
 use toml::{Table, Value};
 
-const SERVICE: &str = "under-test";
+/// The service that takes the place of the top level.
+pub const SERVICE: &str = "under-test";
 
 /// The keys that move into the service. `max_connections` stays, as at the top it limits the process.
 pub const MOVED_KEYS: &[&str] = &[
