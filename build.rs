@@ -7,7 +7,10 @@ const RESOLVER_CALL: &str = "src/net/resolve/name_server.c";
 
 fn main() {
     println!("cargo::rerun-if-changed={RESOLVER_CALL}");
-    cc::Build::new().file(RESOLVER_CALL).compile("name_server");
+    cc::Build::new()
+        .file(RESOLVER_CALL)
+        .flag("-g0") // debug information would name this folder, so packages would not be reproducible
+        .compile("name_server");
     println!("cargo::rustc-link-lib=resolv");
     find_commit();
 }
