@@ -162,7 +162,10 @@ fn a_stop_moves_the_connections_first_also_through_a_stateful_firewall() {
 #[test]
 #[ignore = "takes long, needs root"]
 fn clients_keep_their_sticks_limits_and_timeouts_and_checks_keep_their_source() {
-    let mut scene = Scene::new(2, "");
+    // After a timeout, this check also connects to the server's other port. That would confuse `Scene::accept`, so
+    // the other tests have no such check.
+    let check = "[[services.six.healthchecks]]\nport = 7007\nhttp_target = '/'\ninterval = 0.2\nfall_action = 'Up'\n";
+    let mut scene = Scene::new(2, check);
     scene.change(|it| {
         it.set("expiration", 3)
             .set("max_connections_per_client", 2)
