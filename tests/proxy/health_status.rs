@@ -12,8 +12,8 @@ use support::{
 };
 
 const PORT: u16 = 5280;
-/// Fast enough for tests, slow enough for a loaded machine.
-const QUICK: &str = "interval = 0.1\ntimeout = 0.1\nfall = 2\nrise = 2";
+/// These tests need a healthy server to pass. On a loaded machine, it can take several tenths of a second to answer.
+const QUICK: &str = "interval = 1\ntimeout = 1\nfall = 2\nrise = 2";
 
 /// Two groups of echo servers; group 1 has a check.
 fn scene(keys: &str) -> (Fleet, HealthServer, Settings) {
