@@ -9,7 +9,7 @@ use support::health::{HEALTH_PORT, changes, http, status_log, wait_change};
 use support::{Backend, Fleet, HealthServer, Proxy, client, eventually, process};
 
 const PORT: u16 = 5280;
-const QUICK: &str = "interval = 0.1\ntimeout = 0.1\nfall = 2\nrise = 3";
+const QUICK: &str = "interval = 1\ntimeout = 1\nfall = 2\nrise = 3";
 /// There is no second check during a test, unless something triggers it.
 const RARE: &str = "interval = 3600\nfall = 1\nrise = 1";
 

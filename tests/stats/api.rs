@@ -25,7 +25,7 @@ fn three_groups() -> (Fleet, HealthServer, Settings) {
     let settings = settings
         .check(
             0,
-            &http_check("interval = 0.1\ntimeout = 0.1\nfall = 2\nrise = 2"),
+            &http_check("interval = 1\ntimeout = 1\nfall = 2\nrise = 2"),
         )
         .group_set(1, "name", "birch")
         .group_set(1, "weight", 3)
