@@ -13,7 +13,7 @@ use super::common::{HostNames, on_a_host};
 use crate::support;
 use support::backend::Conn;
 use support::backend::Unresponsive;
-use support::health::{HEALTH_PORT, changes, http, status_log, wait_change};
+use support::health::{HEALTH_PORT, STEADY, changes, http, status_log, wait_change};
 use support::wakeup_delay::WakeupDelay;
 use support::{
     AddressBlock, Backend, Fleet, HealthServer, Proxy, Settings, eventually, netns, process,
@@ -263,7 +263,7 @@ fn a_thousand_dead_targets_delay_no_other_check() {
 fn a_state_file_that_cannot_be_written_is_reported_and_harms_nothing_else() {
     let fleet = Fleet::on_ports(1, &[PORT]);
     let ward = HealthServer::start(fleet.block.backend(0));
-    let mut proxy = Proxy::start(&fleet.settings.clone().check(0, &http(QUICK)));
+    let mut proxy = Proxy::start(&fleet.settings.clone().check(0, &http(STEADY)));
     // Not even root can replace a directory by a file if it is not empty.
     let path = proxy.state().health_path();
     fs::create_dir_all(path.join("in the way")).unwrap();

@@ -5,11 +5,10 @@
 use std::fs;
 
 use crate::support;
-use support::health::{HEALTH_PORT, changes, http, status_log, wait_change};
+use support::health::{HEALTH_PORT, STEADY, changes, http, status_log, wait_change};
 use support::{Backend, Fleet, HealthServer, Proxy, client, eventually, process};
 
 const PORT: u16 = 5280;
-const QUICK: &str = "interval = 1\ntimeout = 1\nfall = 2\nrise = 3";
 /// There is no second check during a test, unless something triggers it.
 const RARE: &str = "interval = 3600\nfall = 1\nrise = 1";
 
@@ -60,8 +59,8 @@ fn a_reload_starts_new_checks_and_stops_removed_ones_within_an_interval() {
     let fleet = Fleet::on_ports(2, &[PORT]);
     let wards = [0, 1].map(|group| HealthServer::start(fleet.block.backend(group)));
     let none = fleet.settings.clone();
-    let both = none.clone().check(0, &http(QUICK)).check(1, &http(QUICK));
-    let one = none.clone().check(0, &http(QUICK));
+    let both = none.clone().check(0, &http(STEADY)).check(1, &http(STEADY));
+    let one = none.clone().check(0, &http(STEADY));
     let mut proxy = Proxy::start(&none);
     assert_eq!(threads_named(&proxy, "check-"), 0);
     proxy.reload_ok(&both);
@@ -105,7 +104,7 @@ fn a_hanging_check_that_is_removed_delays_no_other() {
     let fleet = Fleet::on_ports(2, &[PORT]);
     let _silent = Backend::silent("silent", fleet.block.backend(0), &[HEALTH_PORT]);
     let ward = HealthServer::start(fleet.block.backend(1));
-    let kept = fleet.settings.clone().check(1, &http(QUICK));
+    let kept = fleet.settings.clone().check(1, &http(STEADY));
     let hanging = http("interval = 3600\ntimeout = 3600");
     let mut proxy = Proxy::start(&kept.clone().check(0, &hanging));
     ward.wait_asked(3);
@@ -126,12 +125,12 @@ fn a_hanging_check_that_is_removed_delays_no_other() {
 fn fifty_reloads_leak_no_thread_and_no_descriptor() {
     let fleet = Fleet::on_ports(2, &[PORT]);
     let wards = [0, 1].map(|group| HealthServer::start(fleet.block.backend(group)));
-    let one = fleet.settings.clone().check(0, &http(QUICK));
+    let one = fleet.settings.clone().check(0, &http(STEADY));
     let mut proxy = Proxy::start(&one);
     wards[0].wait_asked(5);
     let descriptors = proxy.settled_descriptors();
     for round in 0..50 {
-        let keys = format!("{QUICK}\nhttp_headers = {{ Round = \"{round}\" }}");
+        let keys = format!("{STEADY}\nhttp_headers = {{ Round = \"{round}\" }}");
         let other = fleet.settings.clone().check(1, &http(&keys));
         proxy.reload_ok(&other);
     }
@@ -156,7 +155,7 @@ fn fifty_reloads_leak_no_thread_and_no_descriptor() {
 fn a_refused_reload_keeps_the_checks() {
     let fleet = Fleet::on_ports(2, &[PORT]);
     let ward = HealthServer::start(fleet.block.backend(1));
-    let settings = fleet.settings.clone().check(1, &http(QUICK));
+    let settings = fleet.settings.clone().check(1, &http(STEADY));
     let mut proxy = Proxy::start(&settings);
     ward.set_well(false);
     wait_change(&proxy, 0, 1, "Up -> Draining");
@@ -178,7 +177,7 @@ fn a_refused_reload_keeps_the_checks() {
 fn a_group_that_was_out_stays_out_after_a_restart_until_its_check_passes() {
     let fleet = Fleet::on_ports(2, &[PORT]);
     let ward = HealthServer::start(fleet.block.backend(1));
-    let keys = format!("{QUICK}\nfall_action = \"Disabled\"");
+    let keys = format!("{STEADY}\nfall_action = \"Disabled\"");
     let settings = fleet.settings.clone().check(1, &http(&keys));
     let mut proxy = Proxy::start(&settings);
     ward.set_well(false);
@@ -196,7 +195,7 @@ fn a_group_that_was_out_stays_out_after_a_restart_until_its_check_passes() {
         let told = status_log(&proxy, 1);
         let expected = format!(
             "group 1 is Disabled: health check HTTP GET /health at {}:{HEALTH_PORT} was failing \
-             when its state was saved; it is out until it has passed 3 times in a row",
+             when its state was saved; it is out until it has passed 2 times in a row",
             fleet.block.backend(1)
         );
         assert_eq!(told, [expected]);
@@ -207,8 +206,8 @@ fn a_group_that_was_out_stays_out_after_a_restart_until_its_check_passes() {
     let before = ward.count();
     ward.set_well(true);
     let line = wait_change(&proxy, 0, 1, "Disabled -> Up");
-    assert!(line.contains("has passed 3 times in a row"), "{line}");
-    assert!(ward.count() - before >= 3);
+    assert!(line.contains("has passed 2 times in a row"), "{line}");
+    assert!(ward.count() - before >= 2);
     // Once it is back, it is also back after a restart.
     eventually("it is saved", || {
         fs::read_to_string(proxy.state().health_path())
@@ -280,7 +279,7 @@ fn states_of_removed_checks_are_dropped() {
     let fleet = Fleet::on_ports(2, &[PORT]);
     let ward = HealthServer::start(fleet.block.backend(1));
     ward.set_well(false);
-    let mut proxy = Proxy::start(&fleet.settings.clone().check(1, &http(QUICK)));
+    let mut proxy = Proxy::start(&fleet.settings.clone().check(1, &http(STEADY)));
     wait_change(&proxy, 0, 1, "Up -> Draining");
     assert_eq!(proxy.stop(), 0);
     let other = fleet.settings.clone().check(0, "interval = 0.1");

@@ -6,14 +6,12 @@ use std::collections::BTreeSet;
 
 use super::common::client_of;
 use crate::support;
-use support::health::{HEALTH_PORT, changes, http, status_log, wait_change};
+use support::health::{HEALTH_PORT, STEADY, changes, http, status_log, wait_change};
 use support::{
     AddressBlock, Backend, Fleet, HealthServer, Proxy, Settings, client, eventually, parallel,
 };
 
 const PORT: u16 = 5280;
-/// These tests need a healthy server to pass. On a loaded machine, it can take several tenths of a second to answer.
-const QUICK: &str = "interval = 1\ntimeout = 1\nfall = 2\nrise = 2";
 
 /// Two groups of echo servers; group 1 has a check.
 fn scene(keys: &str) -> (Fleet, HealthServer, Settings) {
@@ -25,7 +23,7 @@ fn scene(keys: &str) -> (Fleet, HealthServer, Settings) {
 
 #[test]
 fn a_failing_check_drains_the_group_and_a_passing_one_brings_it_back() {
-    let (fleet, ward, settings) = scene(QUICK);
+    let (fleet, ward, settings) = scene(STEADY);
     let proxy = Proxy::start(&settings);
     let stuck = client_of(&fleet, "g1", PORT);
     let (_, open) = client::greet(fleet.block.client(stuck), fleet.listener(PORT)).unwrap();
@@ -56,7 +54,7 @@ fn a_failing_check_drains_the_group_and_a_passing_one_brings_it_back() {
 
 #[test]
 fn a_disabled_group_loses_its_keys_and_keeps_its_connections() {
-    let (fleet, ward, settings) = scene(&format!("{QUICK}\nfall_action = \"Disabled\""));
+    let (fleet, ward, settings) = scene(&format!("{STEADY}\nfall_action = \"Disabled\""));
     let proxy = Proxy::start(&settings);
     let stuck = client_of(&fleet, "g1", PORT);
     let (_, open) = client::greet(fleet.block.client(stuck), fleet.listener(PORT)).unwrap();
@@ -75,7 +73,7 @@ fn a_disabled_group_loses_its_keys_and_keeps_its_connections() {
 
 #[test]
 fn a_check_with_fall_action_up_is_logged_and_changes_no_status() {
-    let (fleet, ward, settings) = scene(&format!("{QUICK}\nfall_action = \"Up\""));
+    let (fleet, ward, settings) = scene(&format!("{STEADY}\nfall_action = \"Up\""));
     let proxy = Proxy::start(&settings);
     ward.set_well(false);
     let line = proxy.log.wait("the watched check", |line| {
@@ -103,7 +101,7 @@ fn the_most_severe_status_of_configuration_and_checks_applies() {
         HealthServer::start_at(address, 5296),
     );
     let check = |port: u16, action: &str| {
-        format!("port = {port}\nhttp_status = 200\nfall_action = \"{action}\"\n{QUICK}")
+        format!("port = {port}\nhttp_status = 200\nfall_action = \"{action}\"\n{STEADY}")
     };
     let settings = Settings::new(&block)
         .ports(&[PORT])
@@ -153,7 +151,7 @@ fn the_most_severe_status_of_configuration_and_checks_applies() {
 
 #[test]
 fn a_new_status_applies_to_the_next_connection_on_every_worker() {
-    // The test's own clients can delay the server's answers for longer than the timeout of `QUICK`.
+    // The test's own clients can delay the server's answers for longer than the timeout of `STEADY`.
     let check = "interval = 2\ntimeout = 2\nfall = 2\nrise = 1\nfall_action = 'Disabled'";
     let (fleet, ward, settings) = scene(check);
     let proxy = Proxy::start(&settings.set("workers", 4));
@@ -267,7 +265,7 @@ fn every_distinct_target_is_checked_and_one_failure_is_enough() {
 
 #[test]
 fn on_disabled_and_drain_timeout_apply_to_a_status_set_by_checks() {
-    let (fleet, ward, settings) = scene(&format!("{QUICK}\nfall_action = \"Disabled\""));
+    let (fleet, ward, settings) = scene(&format!("{STEADY}\nfall_action = \"Disabled\""));
     let proxy = Proxy::start(&settings.group_set(1, "on_disabled", "reset"));
     let stuck = client_of(&fleet, "g1", PORT);
     let (_, open) = client::greet(fleet.block.client(stuck), fleet.listener(PORT)).unwrap();
@@ -277,7 +275,7 @@ fn on_disabled_and_drain_timeout_apply_to_a_status_set_by_checks() {
         .log
         .wait_session("the cut", |session| session.end == "group_disabled");
 
-    let (fleet, ward, settings) = scene(QUICK);
+    let (fleet, ward, settings) = scene(STEADY);
     let proxy = Proxy::start(&settings.group_set(1, "drain_timeout", 0.3));
     let stuck = client_of(&fleet, "g1", PORT);
     let (_, open) = client::greet(fleet.block.client(stuck), fleet.listener(PORT)).unwrap();
@@ -290,7 +288,7 @@ fn on_disabled_and_drain_timeout_apply_to_a_status_set_by_checks() {
 
 #[test]
 fn a_backup_takes_over_when_checks_take_the_others_out() {
-    let (fleet, ward, settings) = scene(QUICK);
+    let (fleet, ward, settings) = scene(STEADY);
     let settings = settings.group_set(0, "backup", true);
     let proxy = Proxy::start(&settings);
     assert_eq!(fleet.served_by(0, PORT), "g1");
@@ -306,7 +304,7 @@ fn a_backup_takes_over_when_checks_take_the_others_out() {
 fn with_every_group_draining_only_known_clients_are_served() {
     let fleet = Fleet::on_ports(1, &[PORT]);
     let ward = HealthServer::start(fleet.block.backend(0));
-    let settings = fleet.settings.clone().check(0, &http(QUICK));
+    let settings = fleet.settings.clone().check(0, &http(STEADY));
     let proxy = Proxy::start(&settings);
     assert_eq!(fleet.served_by(0, PORT), "g0");
     ward.set_well(false);

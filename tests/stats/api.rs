@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 
 use crate::support;
 use serde_json::Value;
-use support::health::http as http_check;
+use support::health::{STEADY, http as http_check};
 use support::{Fleet, HealthServer, Settings};
 
 const PORT: u16 = 5280;
@@ -23,10 +23,7 @@ fn three_groups() -> (Fleet, HealthServer, Settings) {
     let ward = HealthServer::start(fleet.block.backend(0));
     let settings = fleet.settings.clone();
     let settings = settings
-        .check(
-            0,
-            &http_check("interval = 1\ntimeout = 1\nfall = 2\nrise = 2"),
-        )
+        .check(0, &http_check(STEADY))
         .group_set(1, "name", "birch")
         .group_set(1, "weight", 3)
         .group_set(2, "drain", true);

@@ -11,6 +11,10 @@ use super::{Backend, Proxy, eventually};
 /// The port of these servers, for the `port` of a check.
 pub const HEALTH_PORT: u16 = 5294;
 
+/// The keys of a check that a healthy server must never fail. On a loaded machine, an answer can
+/// take several tenths of a second.
+pub const STEADY: &str = "interval = 1\ntimeout = 1\nfall = 2\nrise = 2";
+
 /// An HTTP server that answers health checks with 200 or 503, as the test wants, and records them.
 #[derive(Debug)]
 pub struct HealthServer {
