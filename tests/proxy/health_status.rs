@@ -174,7 +174,7 @@ fn a_new_status_applies_to_the_next_connection_on_every_worker() {
 #[ignore = "takes long"]
 fn the_status_changes_after_exactly_rise_or_fall_results() {
     // The server's answers, and the number of the check after which each change comes.
-    for (keys, script, expected) in [
+    let cases = [
         (
             "",
             "---+++++",
@@ -196,12 +196,15 @@ fn the_status_changes_after_exactly_rise_or_fall_results() {
             "-+--++-+++",
             &[(4, "Up -> Draining"), (10, "Draining -> Up")],
         ),
-    ] {
+    ];
+    parallel(cases.len(), cases.len().try_into().unwrap(), |case| {
+        let (keys, script, expected) = cases[case as usize];
         // `rise` applies only while another group is Up.
         let fleet = Fleet::on_ports(2, &[PORT]);
         let ward = HealthServer::start(fleet.block.backend(0));
         ward.play(script);
-        let keys = format!("{keys}\ninterval = 0.3\ntimeout = 0.3");
+        // One late answer would count as a failure that the script does not have.
+        let keys = format!("{keys}\ninterval = 1\ntimeout = 1");
         let settings = fleet.settings.clone().check(0, &http(&keys));
         let builder = Proxy::builder(&settings).env("RUST_LOG", "info,tcpffee::health=debug");
         let proxy = builder.start();
@@ -220,7 +223,7 @@ fn the_status_changes_after_exactly_rise_or_fall_results() {
             }
         }
         assert_eq!(found, expected, "{keys}, {script}\n{}", proxy.log.text());
-    }
+    });
 }
 
 #[test]

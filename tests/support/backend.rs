@@ -1,6 +1,6 @@
 //! Servers behind the proxy, with different behaviours.
 
-use std::io::{self, Read, Write};
+use std::io::{self, Write};
 use std::net::{IpAddr, Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::os::fd::AsRawFd;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -182,14 +182,8 @@ impl Conn {
 
     /// Echoes everything until the client ends, then ends too.
     pub fn echo(&self) -> io::Result<()> {
-        let mut stream = &*self.stream;
-        let mut buffer = vec![0; 16 * 1024];
-        loop {
-            match stream.read(&mut buffer)? {
-                0 => return stream.shutdown(Shutdown::Write),
-                read => stream.write_all(&buffer[..read])?,
-            }
-        }
+        io::copy(&mut &*self.stream, &mut &*self.stream)?;
+        self.stream.shutdown(Shutdown::Write)
     }
 }
 
