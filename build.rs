@@ -3,6 +3,8 @@
 use std::path::Path;
 use std::process::Command;
 
+use syn as _; // Cargo.toml lists this crate only to choose its features
+
 const RESOLVER_CALL: &str = "src/net/resolve/name_server.c";
 
 fn main() {

@@ -14,7 +14,7 @@ jobs:
     timeout-minutes: 120
     # The tests need Debian's packages, and make namespaces and mounts.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged --init
     steps:
       - uses: actions/checkout@v4

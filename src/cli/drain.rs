@@ -105,7 +105,7 @@ fn wait_for_all(
                 if arguments.unless_last
                     && let Err(failure) = refuse_last_server(process, groups)
                 {
-                    failure.print();
+                    let _ = failure.print(); // the timeout decides the exit code
                 }
                 return Ok(Exit::Refused);
             }

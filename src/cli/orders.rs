@@ -51,7 +51,8 @@ pub(super) fn order_groups(
 ) -> Result<Vec<String>, Failure> {
     let groups = chosen_groups(process, which)?;
     for group in &groups {
-        process.order(order(group.clone()).into())?;
+        // A refused order is an error, and an accepted one has the exit code 0.
+        let _ = process.order(order(group.clone()).into())?;
     }
     Ok(groups)
 }

@@ -333,7 +333,7 @@ mod tests {
         let _held = PidFile::acquire(&path).unwrap();
         let error = PidFile::acquire(&path).unwrap_err();
         let pid = process::id();
-        assert!(matches!(error, PidFileError::Running { pid: Some(found), .. } if found == pid));
+        std::assert_matches!(error, PidFileError::Running { pid: Some(found), .. } if found == pid);
         let text = error.to_string();
         for part in [&format!("PID {pid}"), "tcpffee stop", "TCPFFEE_PID_PATH"] {
             assert!(text.contains(part), "{text}");
@@ -363,7 +363,7 @@ mod tests {
         ] {
             let (_dir, path) = fresh();
             fs::write(&path, content).unwrap();
-            assert!(matches!(look(&path).unwrap(), Holder::Gone { .. }));
+            std::assert_matches!(look(&path).unwrap(), Holder::Gone { .. });
             let _held = PidFile::acquire(&path).unwrap();
             let written = fs::read_to_string(&path).unwrap();
             assert_eq!(written, format!("{}\n", process::id()), "over {content:?}");

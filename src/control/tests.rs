@@ -608,7 +608,7 @@ fn a_process_that_answers_nothing_is_given_up_within_seconds() {
             &mut |_| (),
         )
         .unwrap_err();
-        assert!(matches!(&error, RequestError::Hung { sent: Some(sent), .. } if *sent == command));
+        std::assert_matches!(&error, RequestError::Hung { sent: Some(sent), .. } if *sent == command);
         let text = error.to_string();
         assert!(text.contains("does not answer: it is hung"), "{text}");
         assert!(

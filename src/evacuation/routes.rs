@@ -167,7 +167,8 @@ fn trial(shared: &Shared, from: IpAddr, server: SocketAddr) -> Option<bool> {
     }
     // Try the virtual IP once more, because the server may have come up between the first two
     // connects.
-    Some(connect(Some(from), server) >= usual).filter(|_| is_undisturbed())
+    let second = connect(Some(from), server);
+    is_undisturbed().then_some(second >= usual)
 }
 
 fn connect(from: Option<IpAddr>, server: SocketAddr) -> Answer {

@@ -28,7 +28,7 @@ pub(super) const PAUSE_AFTER_SILENCE: Duration = Duration::from_secs(10);
 /// How long a failure that no client meets again is a warning.
 pub(crate) const FAILURE_LASTS: Duration = Duration::from_secs(60);
 /// How long a client of a sticky service prefers other groups after a server has hung up on it.
-const OWN_HANG_UP_LASTS: Duration = Duration::from_secs(600);
+const OWN_HANG_UP_LASTS: Duration = Duration::from_mins(10);
 
 /// The reason why a new client prefers other groups to a group. Stronger reasons sort last.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

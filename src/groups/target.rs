@@ -352,7 +352,7 @@ mod tests {
 
         let fixed = Target::fixed(GroupId(1), a);
         assert_eq!(first(&fixed), Some(a));
-        assert!(matches!(fixed.claim(client, a, None), Ok(None)));
+        std::assert_matches!(fixed.claim(client, a, None), Ok(None));
     }
 
     #[test]

@@ -196,7 +196,7 @@ impl Scheduler {
     }
 
     fn time_to_next(&self) -> Duration {
-        const IDLE: Duration = Duration::from_secs(3_600);
+        const IDLE: Duration = Duration::from_hours(1);
         let unchecked = self.unchecked_names.front().map(|(at, _)| *at);
         let moments = [
             self.timetable.next(),

@@ -27,7 +27,7 @@ const DEAD_FOR_UDP_AFTER: Duration = Duration::from_millis(250);
 /// How long after its arrival an address counts as new, not counting `reset_lost_after` and evacuations.
 const NEW_FOR: Duration = Duration::from_secs(10);
 /// How long a list is kept after its last update.
-const KEPT_FOR: Duration = Duration::from_secs(600);
+const KEPT_FOR: Duration = Duration::from_mins(10);
 /// The maximum number of lists in [`Lists::orphans`]. The oldest is dropped first.
 const MAX_ORPHANS: usize = 16;
 /// The size limit of one list, enough for ten million sessions. Further pages are dropped.

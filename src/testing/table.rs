@@ -44,7 +44,7 @@ impl Default for BareTable {
 
 impl BareTable {
     /// How long the sticks live.
-    pub const EXPIRATION: Duration = Duration::from_secs(3600);
+    pub const EXPIRATION: Duration = Duration::from_hours(1);
 
     /// Creates a table that evicts an idle stick for each new client beyond `max_entries`.
     pub fn evicting(max_entries: usize) -> BareTable {

@@ -193,11 +193,7 @@ pub fn put_text(out: &mut impl BufMut, text: &str, limit: usize) {
 /// Returns the longest prefix of `text` that has at most `limit` bytes and ends at a character
 /// boundary.
 pub fn truncated(text: &str, limit: usize) -> &str {
-    let mut end = limit.min(text.len());
-    while !text.is_char_boundary(end) {
-        end -= 1;
-    }
-    &text[..end]
+    &text[..text.floor_char_boundary(limit)]
 }
 
 /// Returns the value of an ASCII hexadecimal digit, or `None` for any other byte.

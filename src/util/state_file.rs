@@ -267,7 +267,7 @@ mod tests {
         let in_the_way = folder.path().join("file");
         fs::write(&in_the_way, "").unwrap();
         let error = lock_path(&in_the_way.join("sticks")).unwrap_err();
-        assert!(matches!(error, LockError::Folder { .. }));
+        std::assert_matches!(error, LockError::Folder { .. });
         assert!(error.to_string().contains(in_the_way.to_str().unwrap()));
     }
 }

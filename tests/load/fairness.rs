@@ -72,7 +72,7 @@ fn established_traffic_stays_prompt_during_an_accept_storm() {
             scope.spawn(move || {
                 let take = |n: usize| n.checked_sub(1);
                 while left
-                    .fetch_update(Ordering::Relaxed, Ordering::Relaxed, take)
+                    .try_update(Ordering::Relaxed, Ordering::Relaxed, take)
                     .is_ok()
                 {
                     let from = fleet.block.client(n);

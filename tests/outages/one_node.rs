@@ -163,7 +163,7 @@ impl Node<'_> {
         let metrics = http::get(statistics(), "/metrics").text();
         let groups = metrics
             .lines()
-            .filter_map(|it| it.strip_prefix("tcpffee_group_failing")?.strip_suffix(" 1"));
+            .filter_map(|it| it.strip_circumfix("tcpffee_group_failing", " 1"));
         groups
             .filter(|it| !(it.contains("writer") && it.contains("10.0.0.12")))
             .map(str::to_owned)

@@ -143,7 +143,7 @@ impl Machine {
         let output = command.output().expect("nsenter can be started");
         Outcome {
             code: output.status.code(),
-            output: String::from_utf8_lossy(&output.stdout).into_owned(),
+            output: String::from_utf8_lossy_owned(output.stdout),
         }
     }
 

@@ -291,10 +291,7 @@ fn a_client_that_resets_under_back_pressure_frees_its_session_at_half_closed_tim
         .set_write_timeout(Some(Duration::from_millis(500)))
         .unwrap();
     let error = bulk::send(&stream, 1, 1024 * MIB).unwrap_err();
-    assert!(matches!(
-        error.kind(),
-        ErrorKind::WouldBlock | ErrorKind::TimedOut
-    ));
+    std::assert_matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut);
     client::reset(stream);
     let session = proxy.log.wait_session("the aborted one", |_| true);
     assert_eq!(session.end, "half_closed_timeout");

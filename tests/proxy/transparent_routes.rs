@@ -153,7 +153,7 @@ fn nft(host: &Host, rules: String) {
 
 fn run(host: &Host, mut command: Command, what: String) {
     let output = host.run(move || command.output().unwrap());
-    let said = String::from_utf8_lossy(&output.stderr).into_owned();
+    let said = String::from_utf8_lossy_owned(output.stderr);
     assert!(output.status.success(), "{said}\n{what}");
 }
 

@@ -196,7 +196,7 @@ fn wait_for_dead_server(check: Check) -> Duration {
     greet(&server, &client);
     vanish(&server);
     client.send(b"?").unwrap();
-    let mut checked = Some(checked).filter(|_| check == Check::Passes);
+    let mut checked = (check == Check::Passes).then_some(checked);
     if check == Check::Recovers {
         health::wait_change(&rig.proxy, 0, 0, "Up -> Draining");
         sleep(PAUSE / 4);

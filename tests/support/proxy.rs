@@ -28,13 +28,8 @@ pub fn copy_binary(path: &Path) {
 /// The program under test. Cargo builds it for the integration tests of its package.
 pub fn binary() -> &'static Path {
     static PATH: LazyLock<PathBuf> = LazyLock::new(|| {
-        // Older versions of cargo name it only while they compile a test.
-        if let Some(path) = std::env::var_os("CARGO_BIN_EXE_tcpffee") {
-            return path.into();
-        }
-        let test = std::env::current_exe().expect("a test knows its own path");
-        let deps = test.parent().expect("tests are in target/PROFILE/deps");
-        deps.with_file_name("tcpffee")
+        let path = std::env::var_os("CARGO_BIN_EXE_tcpffee");
+        path.expect("cargo sets CARGO_BIN_EXE_tcpffee").into()
     });
     &PATH
 }
@@ -348,7 +343,7 @@ pub fn subcommand(state: &ProxyFiles, arguments: &[&str]) -> CommandOutput {
         .stdin(Stdio::null());
     environment(&mut command, state);
     let output = command.output().expect("the binary can be started");
-    let mut text = String::from_utf8_lossy(&output.stdout).into_owned();
+    let mut text = String::from_utf8_lossy_owned(output.stdout);
     text.push_str(&String::from_utf8_lossy(&output.stderr));
     CommandOutput {
         code: code(output.status),

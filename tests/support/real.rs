@@ -151,7 +151,7 @@ impl Server {
     /// What it has printed.
     pub fn output(&self) -> String {
         let bytes = std::fs::read(&self.output).unwrap_or_default();
-        String::from_utf8_lossy(&bytes).into_owned()
+        String::from_utf8_lossy_owned(bytes)
     }
 
     fn ended_within(&mut self, limit: Duration) -> bool {
@@ -209,7 +209,7 @@ pub fn outcome(mut command: Command) -> Output {
 pub fn run(command: Command) -> String {
     let shown = format!("{command:?}");
     let output = outcome(command);
-    let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
+    let stdout = String::from_utf8_lossy_owned(output.stdout);
     assert!(
         output.status.success(),
         "{shown}: {}\n{stdout}\n{}",

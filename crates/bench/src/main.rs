@@ -22,6 +22,8 @@ mod workload;
 use std::process::ExitCode;
 
 use clap::Parser;
+#[cfg(feature = "criterion")]
+use criterion as _; // only benches/stick_table.rs uses this crate
 
 fn main() -> ExitCode {
     let done = match cli::Cli::parse().command {

@@ -18,7 +18,7 @@ const MAX_CONNECTIONS: usize = 64;
 const GREET_AFTER: Duration = Duration::from_millis(500);
 
 /// An echo connection is closed after this long without data.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
+const IDLE_TIMEOUT: Duration = Duration::from_mins(10);
 
 /// The timeout for each read of an HTTP request, and for each write to the client.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);

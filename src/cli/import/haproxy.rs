@@ -177,7 +177,7 @@ fn request(socket: &str, command: &str) -> Result<String, String> {
         }
         _ => format!("`{command}` failed: {error}"),
     })?;
-    let answer = String::from_utf8_lossy(&answer).into_owned();
+    let answer = String::from_utf8_lossy_owned(answer);
     if answer != "\n" && !answer.ends_with("\n\n") {
         return Err(format!(
             "the answer to `{command}` is cut off, or this is no `stats socket`"

@@ -35,11 +35,8 @@ fn ports_are_shown_as_ranges() {
 
 #[test]
 fn hosts_are_addresses_or_names() {
-    assert!(matches!(Host::parse("::1"), Some(Host::Ip(_))));
-    assert!(matches!(
-        Host::parse("db-1.example_net."),
-        Some(Host::Name(_))
-    ));
+    std::assert_matches!(Host::parse("::1"), Some(Host::Ip(_)));
+    std::assert_matches!(Host::parse("db-1.example_net."), Some(Host::Name(_)));
     for bad in [
         "",
         ".",

@@ -30,7 +30,7 @@ const STREAM: u32 = 8;
 /// How long a server's health checks may keep passing after the server has hung.
 const CHECKS_LAG: Duration = Duration::from_secs(30);
 /// How long a session remembers its longest wait for an answer as its usual wait.
-const USUAL_FOR: Duration = Duration::from_secs(300);
+const USUAL_FOR: Duration = Duration::from_mins(5);
 /// A UDP session is long-lived if it is still active this long after its first answer.
 const LONG_LIVED: Duration = Duration::from_secs(1);
 /// How often a UDP session is re-evaluated while its group is failing or disabled, or its server's

@@ -108,7 +108,7 @@ pub enum Full {
 fn count_or_wait(count: &AtomicUsize, limit: impl Fn() -> usize, is_waiting: &AtomicBool) -> bool {
     let add = || {
         count
-            .fetch_update(Ordering::SeqCst, Ordering::SeqCst, |it| {
+            .try_update(Ordering::SeqCst, Ordering::SeqCst, |it| {
                 (it < limit()).then_some(it + 1)
             })
             .is_ok()

@@ -269,8 +269,8 @@ fn copy_tcp(socket: BorrowedFd<'_>, attached: &mut Outgoing<'_>) -> io::Result<(
         window_scales: u32::from(has(HAS_WINDOW_SCALE))
             * (u32::from(of_peer) | u32::from(own) << 16),
         has_sack: has(HAS_SACK),
-        timestamp: Some(get_tcp(socket, libc::TCP_TIMESTAMP)?.cast_unsigned())
-            .filter(|_| has(HAS_TIMESTAMPS))
+        timestamp: has(HAS_TIMESTAMPS)
+            .then_some(get_tcp(socket, libc::TCP_TIMESTAMP)?.cast_unsigned())
             .map(|it| with_unit(it, has(HAS_MICROSECONDS))),
         has_microseconds: has(HAS_MICROSECONDS),
         window: acceptable_window(

@@ -28,9 +28,7 @@ impl Refills {
         } else {
             self.target.store(applied.0, SeqCst);
         }
-        let _ = self
-            .sequence
-            .fetch_update(SeqCst, SeqCst, |it| Some((it + 1) | 1));
+        self.sequence.update(SeqCst, SeqCst, |it| (it + 1) | 1);
     }
 
     /// Ends the refill if the replica has got as far in the log as before.

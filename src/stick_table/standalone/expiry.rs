@@ -288,7 +288,7 @@ fn two_oldest(summary: &Summary, visits: Visits, tried: &[bool; SHARDS]) -> [(Mi
 /// Increments `count` unless it has reached `most`. Returns whether it was incremented.
 fn count_up_to(count: &AtomicUsize, most: usize) -> bool {
     let add = |count| (count < most).then_some(count + 1);
-    let added = count.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add);
+    let added = count.try_update(Ordering::Relaxed, Ordering::Relaxed, add);
     added.is_ok()
 }
 

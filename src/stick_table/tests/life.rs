@@ -486,7 +486,7 @@ fn an_open_connection_keeps_the_client_with_its_failing_group() {
     table.closed(open.stick, second(2));
     let third = route(&table, key(1), &groups, second(3));
     let after = fail(&table, &groups, third, &[1], second(3));
-    assert!(matches!(after, Route::Group(moved) if moved.group == StickId(2)));
+    std::assert_matches!(after, Route::Group(moved) if moved.group == StickId(2));
 }
 
 #[test]

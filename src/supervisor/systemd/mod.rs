@@ -36,7 +36,7 @@ pub const EXTENSION: Duration = Duration::from_secs(15);
 pub const EXTEND_EVERY: Duration = Duration::from_secs(1);
 /// The time limit for one step of the start or the stop; a step that takes longer is considered
 /// stuck. Even reading or writing many millions of sticks takes less.
-pub const STEP_TIMEOUT: Duration = Duration::from_secs(300);
+pub const STEP_TIMEOUT: Duration = Duration::from_mins(5);
 
 /// The connection to the service manager (systemd), if there is one. Clones share the connection.
 #[derive(Clone, Default)]

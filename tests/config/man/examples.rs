@@ -67,7 +67,7 @@ fn errors_are_reported_as_the_page_shows() {
         .output()
         .expect("the binary can be started");
     assert_eq!(output.status.code(), Some(1));
-    let messages = String::from_utf8_lossy(&output.stderr).into_owned();
+    let messages = String::from_utf8_lossy_owned(output.stderr);
     let messages: Vec<&str> = messages
         .lines()
         .filter(|line| line.contains(": error: "))

@@ -105,7 +105,7 @@ impl Ansible {
         let output = real::outcome(command);
         CommandOutput {
             code: output.status.code().expect("no signal has ended Ansible"),
-            text: String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned(),
+            text: String::from_utf8_lossy_owned([output.stdout, output.stderr].concat()),
         }
     }
 }

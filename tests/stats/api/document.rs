@@ -121,7 +121,7 @@ fn schemathesis_finds_nothing() {
         .args(["--exclude-checks", "positive_data_acceptance"])
         .current_dir(directory.path());
     let output = command.output().unwrap();
-    let text = String::from_utf8_lossy(&output.stdout).into_owned();
+    let text = String::from_utf8_lossy_owned(output.stdout);
     assert!(
         output.status.success(),
         "{text}\n{}",

@@ -387,8 +387,6 @@ impl<'a> Exchange<'a> {
 /// The message of the nth client: its number, repeated.
 fn message(nth: u64) -> [u8; MESSAGE_BYTES] {
     let mut message = [0; MESSAGE_BYTES];
-    for word in message.chunks_exact_mut(8) {
-        word.copy_from_slice(&nth.to_le_bytes());
-    }
+    message.as_chunks_mut().0.fill(nth.to_le_bytes());
     message
 }

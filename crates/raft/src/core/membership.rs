@@ -150,10 +150,8 @@ impl Core {
         if self.commit < leader.first && !mutated!(ChangesBeforeOwnEntry) {
             return Err(ChangeError::NotReady);
         }
-        let pending = self.memberships.windows(2).find(|pair| {
-            let [(_, before), (index, after)] = pair else {
-                return false;
-            };
+        let pending = self.memberships.array_windows().find(|pair| {
+            let [(_, before), (index, after)] = pair;
             *index > self.commit && before.changed_voters(after) > 0
         });
         match pending {

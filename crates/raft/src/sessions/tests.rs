@@ -117,10 +117,7 @@ fn an_old_command_is_refused_with_or_without_a_session() {
     let first = command(1, 1, 100);
     apply(&mut sessions, 100, &first);
     let last = 100 + LIFETIME_MS;
-    assert!(matches!(
-        apply(&mut sessions, last, &first),
-        Admission::Duplicate(_)
-    ));
+    std::assert_matches!(apply(&mut sessions, last, &first), Admission::Duplicate(_));
     assert_eq!(
         apply(&mut sessions, last + 1, &first),
         Admission::Refused(Refusal::Expired)
@@ -176,10 +173,10 @@ fn the_oldest_answers_are_dropped_and_their_commands_not_applied_again() {
         apply(&mut sessions, 0, &command(1, 1, 0)),
         Admission::Refused(Refusal::AnswerGone)
     );
-    assert!(matches!(
+    std::assert_matches!(
         apply(&mut sessions, 0, &command(1, 2, 0)),
         Admission::Duplicate(_)
-    ));
+    );
     for number in 2..40 {
         for sequence in 1..=4 {
             sessions.admit(LogTime(0), &command(number, sequence, 0));

@@ -62,10 +62,10 @@ pub(super) fn recover<F: Files>(
 /// missing.
 fn list_without_gaps<F: Files>(folder: &StoreFolder<F>) -> Result<Vec<u64>, StoreError> {
     let sequences = segment::list(folder)?;
-    for pair in sequences.windows(2) {
-        if pair[0] + 1 != pair[1] {
+    for &[sequence, next] in sequences.array_windows() {
+        if sequence + 1 != next {
             return Err(StoreError::Missing {
-                path: segment::path(folder, pair[0] + 1),
+                path: segment::path(folder, sequence + 1),
             });
         }
     }

@@ -16,11 +16,7 @@ pub(super) fn put_text(out: &mut Vec<u8>, text: &str, limit: usize) {
 /// Returns the longest prefix of `text` that has at most `limit` bytes and ends at a character
 /// boundary.
 pub(super) fn truncated(text: &str, limit: usize) -> &str {
-    let mut end = limit.min(text.len());
-    while !text.is_char_boundary(end) {
-        end -= 1;
-    }
-    &text[..end]
+    &text[..text.floor_char_boundary(limit)]
 }
 
 /// Reads a length-prefixed string of at most `limit` bytes. Replaces control characters and invalid

@@ -2,7 +2,7 @@
 
 use std::fs::File;
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
@@ -221,14 +221,10 @@ impl Drop for Cluster {
 /// The example `node`, which `cargo test` builds too.
 fn program() -> PathBuf {
     let test = std::env::current_exe().expect("a test knows its own path");
-    let built = test.parent().and_then(Path::parent).expect("target/debug");
-    let program = built.join("examples/node");
-    assert!(
-        program.exists(),
-        "{} is missing: cargo build -p tcpffee-raft --example node",
-        program.display()
-    );
-    program
+    test.ancestors()
+        .map(|folder| folder.join("examples/node"))
+        .find(|program| program.is_file())
+        .expect("the example is built: cargo build -p tcpffee-raft --example node")
 }
 
 fn signal(child: &Child, signal: Signal) {

@@ -177,10 +177,10 @@ fn a_leader_of_an_old_term_learns_the_new_one() {
     cluster.elect(1);
     cluster.deliver(2, 3, 1, heartbeat());
     assert_eq!(cluster.core(3).leader(), Some(id(1)));
-    assert!(matches!(
+    std::assert_matches!(
         cluster.in_flight(3, 2)[..],
         [Message::AppendRejected { .. }]
-    ));
+    );
 }
 
 #[test]

@@ -43,7 +43,7 @@ fn a_node_whose_disk_hangs_requests_no_votes() {
     // Each of the two could only win with the other's vote.
     for _ in 0..300 {
         cluster.run(10);
-        assert!(matches!(cluster.core(1).role(), Role::Follower));
+        std::assert_matches!(cluster.core(1).role(), Role::Follower);
         assert_ne!(
             cluster.core(other).role(),
             Role::Candidate,

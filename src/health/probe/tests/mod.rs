@@ -357,10 +357,10 @@ fn resets_and_closed_connections_have_their_own_reasons() {
     });
     assert_eq!(failed(&check, closing), Failure::Closed);
     let (halfway, _requests) = answering("HTTP/1.1 200 OK\r\nContent-");
-    assert!(matches!(
+    std::assert_matches!(
         failed(&http_check(SHORT, |_| ()), halfway),
         Failure::Closed | Failure::NoAnswer(_)
-    ));
+    );
 }
 
 #[test]

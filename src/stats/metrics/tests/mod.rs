@@ -122,6 +122,6 @@ fn promtool_accepts_the_metrics() {
     drop(input);
     let output = promtool.wait_with_output().unwrap();
     let said = [output.stdout, output.stderr].concat();
-    let said = String::from_utf8_lossy(&said).into_owned();
+    let said = String::from_utf8_lossy_owned(said);
     assert!(output.status.success() && said.is_empty(), "{said}");
 }

@@ -113,7 +113,7 @@ impl<'a> Generator<'a> {
     pub fn usual_config(&mut self, node: u64) -> Batch {
         let group = |id| MemberGroup {
             id: StickId(id),
-            identity: Some(id.into()).filter(|_| node.is_multiple_of(2)),
+            identity: node.is_multiple_of(2).then_some(id.into()),
             status: Status::Up,
             weight: 1,
             backup: false,

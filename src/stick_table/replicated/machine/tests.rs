@@ -86,7 +86,7 @@ fn each_command_has_a_result_and_the_listener_is_told_about_changes() {
         .collect();
     assert_eq!(answers[0].outcomes, [Outcome::Done]);
     assert_eq!(answers[1].index, Index(3));
-    assert!(matches!(&answers[1].outcomes[..], [Outcome::Entry(_)]));
+    std::assert_matches!(&answers[1].outcomes[..], [Outcome::Entry(_)]);
     assert_eq!(answers.len(), 2);
     assert_eq!(heard.take(), ["agreed at 1", "applied 3 at 30"]);
     assert_eq!((replica.applied(), replica.time()), (Index(3), LogTime(30)));

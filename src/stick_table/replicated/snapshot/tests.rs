@@ -179,7 +179,7 @@ fn entries_of_a_standalone_node_start_with_a_full_expiration() {
     log.set_config(A, &config_of(&[1]));
     assert_eq!(assign(&mut log), Outcome::Fenced);
     log.passed();
-    assert!(matches!(assign(&mut log), Outcome::Entry(given) if given.created));
+    std::assert_matches!(assign(&mut log), Outcome::Entry(given) if given.created);
     assert!(!log.given(A, &key(0), 1).created);
 }
 

@@ -176,7 +176,7 @@ fn reports_from_an_earlier_incarnation_of_a_peer_are_ignored() {
     };
     nodes[0].peer_up(n(2), restarted);
     nodes[0].receive(n(2), incarnation(2), text);
-    assert!(matches!(nodes[0].state(), BootstrapState::Blocked(_)));
+    std::assert_matches!(nodes[0].state(), BootstrapState::Blocked(_));
 }
 
 #[test]
@@ -254,7 +254,7 @@ fn an_initial_cluster_is_sent_only_once_it_is_on_disk() {
             }
         )
     };
-    assert!(matches!(before[0], Effect::Persist(_)));
+    std::assert_matches!(before[0], Effect::Persist(_));
     assert!(!before.iter().any(is_initial));
     // Even before the write has finished, the initiator reports `Joining` instead of an empty
     // store.
@@ -265,9 +265,9 @@ fn an_initial_cluster_is_sent_only_once_it_is_on_disk() {
     else {
         panic!("{before:?}");
     };
-    assert!(matches!(info.content, StoreContent::Joining(_)));
+    std::assert_matches!(info.content, StoreContent::Joining(_));
     initiator.persisted(ClusterId(0xc001));
-    assert!(matches!(initiator.state(), BootstrapState::Member { .. }));
+    std::assert_matches!(initiator.state(), BootstrapState::Member { .. });
     let after = initiator.effects();
     assert!(after.iter().any(is_initial));
 }

@@ -48,18 +48,18 @@ fn a_plan_changes_nothing() {
     let mut nodes = [empty(2, &[1, 2, 3]), empty(3, &[1, 2, 3])];
     connect_all(&mut nodes);
     let before = nodes.clone();
-    assert!(matches!(
+    std::assert_matches!(
         nodes[0].form_cluster(FormRequest::Plan),
         FormResult::Possible(_)
-    ));
-    assert!(matches!(
+    );
+    std::assert_matches!(
         nodes[1].form_cluster(FormRequest::Plan),
         FormResult::Refused(_)
-    ));
-    assert!(matches!(
+    );
+    std::assert_matches!(
         nodes[1].form_cluster(FormRequest::Form(NEW)),
         FormResult::Refused(_)
-    ));
+    );
     assert_eq!(nodes, before);
 }
 
@@ -85,10 +85,7 @@ fn the_operator_chooses_between_two_tables_by_running_the_command_there() {
     deliver_all(&mut nodes);
     assert_eq!(cluster_of(&nodes[1]), Some(NEW));
     // Node 3 now refuses the command, because node 2 has a log.
-    assert!(matches!(
-        nodes[2].plan().start,
-        Err(CannotForm::NewerLog { .. })
-    ));
+    std::assert_matches!(nodes[2].plan().start, Err(CannotForm::NewerLog { .. }));
 }
 
 #[test]

@@ -204,7 +204,7 @@ fn unanswered_commands_fit_into_the_session_window() {
     bench.propose(10_000);
     let refused = bench.propose(10_000);
     let busy = bench.results();
-    assert!(matches!(busy[..], [(number, Err(ProposalError::Busy { .. }))] if number == refused));
+    std::assert_matches!(busy[..], [(number, Err(ProposalError::Busy { .. }))] if number == refused);
 }
 
 #[test]

@@ -88,10 +88,7 @@ fn a_store_is_locked_until_its_last_part_is_dropped() {
             matches!(&error, StoreError::Locked { folder: at } if at == folder()),
             "{error}"
         );
-        assert!(matches!(
-            set_aside(&disk, folder()),
-            Err(StoreError::Locked { .. })
-        ));
+        std::assert_matches!(set_aside(&disk, folder()), Err(StoreError::Locked { .. }));
         drop(part);
     }
     open(&disk).unwrap();
@@ -106,7 +103,7 @@ fn the_store_of_another_node_is_an_error() {
         .err()
         .unwrap();
     let text = error.to_string();
-    assert!(matches!(error, StoreError::ForeignNode { .. }));
+    std::assert_matches!(error, StoreError::ForeignNode { .. });
     assert!(
         text.contains("02:00:00:00:00:01") && text.contains("02:00:00:00:00:02"),
         "{text}"

@@ -65,10 +65,10 @@ fn the_status_shows_connections_and_counters() {
     });
     let status = network.node(1).status(2);
     let link = &status.outgoing[0];
-    assert!(matches!(
+    std::assert_matches!(
         link.state,
         LinkState::Connected { incarnation: life, .. } if life == incarnation(2, 1)
-    ));
+    );
     assert_eq!(link.counters.sent_messages, 1);
     assert!(link.counters.sent_bytes > 0 && link.counters.received_bytes > 0);
     let link = &network.node(2).status(1).incoming[0];
@@ -172,7 +172,7 @@ fn after_joining_a_cluster_nodes_of_others_are_rejected() {
             && has_rejection(network.node(2))
     });
     let state = network.node(1).status(3).incoming[0].state;
-    assert!(matches!(state, LinkState::Down { .. }));
+    std::assert_matches!(state, LinkState::Down { .. });
 }
 
 #[test]

@@ -130,13 +130,13 @@ fn a_result_that_is_too_large_becomes_a_refusal() {
         replies_of(network, 1).len() == 2
     });
     let replies = replies_of(&mut network, 1);
-    assert!(matches!(
+    std::assert_matches!(
         replies[0].outcome,
         ProposalOutcome::Refused {
             code: RESULT_TOO_LARGE,
             ..
         }
-    ));
+    );
     assert_eq!(replies[1].outcome, ProposalOutcome::Applied(Bytes::new()));
 }
 
@@ -146,10 +146,10 @@ fn data_that_is_too_large_is_rejected_at_once() {
     let node = network.node(1);
     let batch = vec![propose(1, b"small"), propose(2, &vec![0; MAX_BODY_BYTES])];
     let error = node.transport.propose(NodeId(2), batch);
-    assert!(matches!(error, Err(SendError::TooLarge { .. })));
+    std::assert_matches!(error, Err(SendError::TooLarge { .. }));
     let body = Bytes::from(vec![0; MAX_BOOTSTRAP_BYTES + 1]);
     let error = node.transport.send_bootstrap(NodeId(2), body);
-    assert!(matches!(error, Err(SendError::TooLarge { .. })));
+    std::assert_matches!(error, Err(SendError::TooLarge { .. }));
     let error = node.transport.propose(NodeId(9), vec![propose(1, b"")]);
     assert_eq!(error, Err(SendError::NotConnected(NodeId(9))));
 }

@@ -88,7 +88,7 @@ fn nothing_longer_than_the_limit_is_written() {
     let error = put_frame(&mut out, FrameType::Append, |out| {
         out.resize(1 + HEADER_BYTES + MAX_BODY_BYTES + 1, 0);
     });
-    assert!(matches!(error, Err(FrameError::TooLong { .. })));
+    std::assert_matches!(error, Err(FrameError::TooLong { .. }));
     assert_eq!(out, [7], "the buffer is unchanged");
 }
 

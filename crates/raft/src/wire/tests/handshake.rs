@@ -225,7 +225,7 @@ fn with_different_versions_both_sides_know_what_is_wrong() {
     // versions 5 to 7.
     let mut a = Endpoint::connecting(local_node(1), 2, Purpose::Logs);
     a.receive(b"TCPFRF\x07\x05\x00\x01", usize::MAX);
-    assert!(matches!(a.error, Some(ProtocolError::Version { .. })));
+    std::assert_matches!(a.error, Some(ProtocolError::Version { .. }));
     // A newer node is accepted if it still supports this release's protocol version. Here its
     // preamble states versions 1 to 7.
     let mut b = Endpoint::accepting(local_node(2), Purpose::Logs);

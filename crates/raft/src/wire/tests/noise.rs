@@ -100,7 +100,7 @@ fn a_repeated_changed_or_missing_frame_ends_the_connection() {
     b.receive(&first, usize::MAX);
     b.receive(&first, usize::MAX);
     assert_eq!(b.frames.len(), 1, "received once");
-    assert!(matches!(b.error, Some(ProtocolError::Decrypt(_))));
+    std::assert_matches!(b.error, Some(ProtocolError::Decrypt(_)));
 
     let (mut a, mut b) = pair();
     let mut changed = encrypt(&mut a, b"first");
@@ -108,14 +108,14 @@ fn a_repeated_changed_or_missing_frame_ends_the_connection() {
     changed[last] ^= 1;
     b.receive(&changed, usize::MAX);
     assert!(b.frames.is_empty());
-    assert!(matches!(b.error, Some(ProtocolError::Decrypt(_))));
+    std::assert_matches!(b.error, Some(ProtocolError::Decrypt(_)));
 
     let (mut a, mut b) = pair();
     encrypt(&mut a, b"left out");
     let second = encrypt(&mut a, b"second");
     b.receive(&second, usize::MAX);
     assert!(b.frames.is_empty());
-    assert!(matches!(b.error, Some(ProtocolError::Decrypt(_))));
+    std::assert_matches!(b.error, Some(ProtocolError::Decrypt(_)));
 }
 
 #[test]
@@ -124,7 +124,7 @@ fn frames_of_another_connection_cannot_be_decrypted() {
     let (_, mut other) = pair();
     other.receive(&encrypt(&mut a, b"elsewhere"), usize::MAX);
     assert!(other.frames.is_empty());
-    assert!(matches!(other.error, Some(ProtocolError::Decrypt(_))));
+    std::assert_matches!(other.error, Some(ProtocolError::Decrypt(_)));
 }
 
 #[test]

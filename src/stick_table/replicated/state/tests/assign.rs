@@ -35,7 +35,7 @@ fn no_group_and_a_group_that_takes_no_new_keys_have_the_same_outcome() {
     };
     assert_eq!(log.op(A, nothing.clone()), Outcome::NotUp);
     let given = log.given(A, &key(1), 1);
-    assert!(matches!(log.op(B, nothing), Outcome::Entry(known) if known.version == given.version));
+    std::assert_matches!(log.op(B, nothing), Outcome::Entry(known) if known.version == given.version);
 }
 
 #[test]

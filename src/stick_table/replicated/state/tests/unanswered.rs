@@ -55,7 +55,7 @@ impl TestLog {
     }
 
     fn send(&mut self, number: u32) {
-        assert!(matches!(self.ask_udp(number, 1), Outcome::Entry(_)));
+        std::assert_matches!(self.ask_udp(number, 1), Outcome::Entry(_));
         assert_eq!(self.deliver(number), Some(Outcome::Done));
     }
 
