@@ -110,8 +110,14 @@ pub(super) struct HostProbe {
 impl HostProbe {
     pub fn start(address: SocketAddr, sources: &SourceAddresses, clock: Clock) -> HostProbe {
         let connect = |source| begin_connect(address, Protocol::Tcp, source);
+        let socket = sources.connect(address, 0, connect);
+        if let Ok(socket) = &socket {
+            // Close with a reset, even if nobody waits for the result. A FIN would complete the
+            // handshake, and a server on this TCP port would see an empty connection.
+            let _ = rustix::net::sockopt::set_socket_linger(socket, Some(Duration::ZERO));
+        }
         HostProbe {
-            socket: sources.connect(address, 0, connect),
+            socket,
             deadline: Deadline::after(clock, HOST_TIMEOUT),
         }
     }
@@ -120,12 +126,7 @@ impl HostProbe {
     /// it. Returns `false` if this host could not even start the connect.
     pub fn finds_host_gone(self) -> bool {
         let result = match self.socket {
-            Ok(socket) => {
-                // Close with a reset, so that a server listening on this TCP port never sees a
-                // connection.
-                let _ = rustix::net::sockopt::set_socket_linger(&socket, Some(Duration::ZERO));
-                await_connect(&socket, self.deadline)
-            }
+            Ok(socket) => await_connect(&socket, self.deadline),
             Err(Fault::Target(error)) => Err(error),
             Err(_) => return false,
         };
@@ -135,10 +136,30 @@ impl HostProbe {
 
 #[cfg(test)]
 mod tests {
+    use std::io::{ErrorKind, Read};
+    use std::net::TcpListener;
+
     use super::*;
 
     const ADDRESS: SocketAddr =
         SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 53);
+
+    #[test]
+    fn a_host_probe_ends_with_a_reset_even_if_its_result_is_not_needed() {
+        for is_needed in [true, false] {
+            let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+            let address = listener.local_addr().unwrap();
+            let probe = HostProbe::start(address, &SourceAddresses::default(), Clock::start());
+            let (mut server, _) = listener.accept().unwrap();
+            if is_needed {
+                assert!(!probe.finds_host_gone());
+            } else {
+                drop(probe);
+            }
+            let end = server.read(&mut [0]).map_err(|error| error.kind());
+            assert_eq!(end, Err(ErrorKind::ConnectionReset), "{is_needed}");
+        }
+    }
 
     #[test]
     fn silence_passes_only_if_the_host_could_have_sent_an_error() {
