@@ -60,7 +60,8 @@ impl Filter {
 
     /// Returns whether the record's level is enabled for its module. Ignores the text pattern.
     pub fn enabled(&self, metadata: &Metadata<'_>) -> bool {
-        self.levels.enabled(metadata)
+        // ureq logs whole requests, and those of health checks may contain passwords and tokens.
+        self.levels.enabled(metadata) && !metadata.target().starts_with("ureq")
     }
 
     /// Returns whether the record passes both the level filter and the text pattern.
@@ -105,6 +106,13 @@ mod tests {
             "port=5280 end=x"
         ));
         assert!(logs("info", "tcpffee::proxy", Level::Info, "anything"));
+    }
+
+    #[test]
+    fn the_requests_of_http_checks_are_not_logged_at_any_level() {
+        assert!(!logs("debug", "ureq::run", Level::Debug, "GET /?token=x"));
+        assert!(!logs("trace", "ureq_proto::util", Level::Trace, "token"));
+        assert!(logs("trace", "tcpffee::health", Level::Trace, "passed"));
     }
 
     #[test]
