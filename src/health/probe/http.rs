@@ -15,17 +15,15 @@ use ureq::unversioned::transport::{
 };
 use ureq::{Agent, Error, RequestBuilder, Timeout};
 
-use crate::config::{HealthCheck, HttpCheck, HttpMethod, HttpStatuses, TargetAddr, quoted_bytes};
+use crate::config::{HealthCheck, HttpCheck, HttpMethod, TargetAddr, quoted_bytes};
 use crate::util::locks::Lock;
 
 use super::connection::Connection;
+use super::http_heads::ResponseHeads;
 use super::tls::{TlsErrorExplainer, TlsSession};
 use super::{
     Deadline, Failure, MAX_BODY_BYTES, MAX_HEADER_BYTES, NotRun, Outcome, outcome_of_errno,
 };
-
-/// The maximum number of headers in a response. ureq has the same limit.
-const MAX_HEADERS: usize = 128;
 
 /// An HTTP health check, prepared for one target.
 #[derive(Debug)]
@@ -93,10 +91,7 @@ impl HttpProbe {
             needs_options_asterisk: self.check.target == "*",
             received_bytes: 0,
             is_reset: false,
-            interim_responses: (expected.lowest() < 200).then(|| InterimResponses {
-                expected: expected.clone(),
-                found: Arc::clone(&found_early),
-            }),
+            heads: Some(ResponseHeads::new(expected, &found_early)),
         };
         match self.request(transport) {
             _ if found_early.load(Ordering::Relaxed) => Outcome::Passed,
@@ -259,9 +254,8 @@ struct HttpTransport {
     received_bytes: usize,
     /// Whether the target reset the connection while the request was being sent.
     is_reset: bool,
-    /// Searches the interim responses (1xx) for an expected status. It is `None` if the check
-    /// expects no such status, or once the final response has arrived.
-    interim_responses: Option<InterimResponses>,
+    /// Reads each response's head before ureq does. It is `None` once the final head has arrived.
+    heads: Option<ResponseHeads>,
 }
 
 impl Transport for HttpTransport {
@@ -328,9 +322,7 @@ impl Transport for HttpTransport {
             count => {
                 self.received_bytes += count;
                 self.buffers.input_appended(count);
-                let input = self.buffers.input();
-                self.interim_responses
-                    .take_if(|interim| !interim.read(input));
+                self.heads.take_if(|heads| !heads.read(&mut self.buffers));
                 Ok(true)
             }
         }
@@ -357,38 +349,6 @@ fn ureq_error(error: io::Error, timeout: &NextTimeout) -> Error {
     match error.kind() {
         ErrorKind::TimedOut => Error::Timeout(timeout.reason),
         _ => Error::Io(error),
-    }
-}
-
-/// Looks for the expected status among the interim responses (1xx), which ureq does not report.
-#[derive(Debug)]
-struct InterimResponses {
-    expected: HttpStatuses,
-    found: Arc<AtomicBool>,
-}
-
-impl InterimResponses {
-    /// Scans the input that ureq has not consumed yet, and sets `found` if an interim response has
-    /// an expected status. Returns whether more interim responses may follow.
-    fn read(&self, mut input: &[u8]) -> bool {
-        let mut headers = [httparse::EMPTY_HEADER; MAX_HEADERS];
-        loop {
-            let mut response = httparse::Response::new(&mut headers);
-            let length = match response.parse(input) {
-                Ok(httparse::Status::Complete(length)) => length,
-                Ok(httparse::Status::Partial) => return true,
-                // Stop scanning. ureq will run into the same parse error and report it.
-                Err(_) => return false,
-            };
-            let status = response.code.unwrap_or_default();
-            if status < 200 && self.expected.contains(status) {
-                self.found.store(true, Ordering::Relaxed);
-            }
-            if status == 101 || status >= 200 {
-                return false;
-            }
-            input = &input[length..];
-        }
     }
 }
 

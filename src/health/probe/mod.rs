@@ -4,6 +4,7 @@ mod children; // tracks and reaps the child processes of checks
 mod command; // checks that run a program
 mod connection; // connects, sends and receives, each with a deadline
 mod http; // checks that send an HTTP request and examine the response
+mod http_heads; // reads interim responses, and adapts the final one for ureq
 mod steps; // checks with `send` and `expect` steps
 #[cfg(test)]
 mod tests;

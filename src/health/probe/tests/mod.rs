@@ -10,7 +10,7 @@ use std::time::Instant;
 use socket2::{Domain, SockRef, Socket, Type};
 
 use super::*;
-use crate::config::HttpMethod;
+use crate::config::{HttpMethod, Pattern};
 use crate::health::test_support::{http_check, tcp_check};
 use crate::net::fault::Fault;
 
@@ -520,6 +520,45 @@ fn a_check_ends_with_the_last_chunk() {
     let begun = Instant::now();
     assert_eq!(run(&http_check(PLENTY, |_| ()), address), Outcome::Passed);
     assert!(begun.elapsed() < PLENTY);
+}
+
+#[test]
+fn an_unusual_transfer_encoding_takes_no_server_out() {
+    const CHUNKS: &str = "\r\n\r\n3\r\nrea\r\n2\r\ndy\r\n0\r\n\r\n";
+    const PLAIN: &str = "\r\nContent-Length: 5\r\n\r\nready";
+    const HINTS: &str = "HTTP/1.1 103 Early Hints\r\n\r\nHTTP/1.1";
+    for (begin, encoding, rest) in [
+        ("HTTP/1.1", "chunked", CHUNKS),
+        ("HTTP/1.1", "Chunked, chunked", CHUNKS),
+        ("HTTP/1.1", "chunked\r\ntransfer-encoding: chunked", CHUNKS),
+        (HINTS, "identity, chunked", CHUNKS),
+        ("HTTP/1.1", "identity", PLAIN),
+        ("HTTP/1.1", "", PLAIN),
+        ("HTTP/1.0", "chunked", PLAIN),
+    ] {
+        let answer = format!("{begin} 200 OK\r\nTransfer-Encoding: {encoding}{rest}");
+        for piece in [answer.len(), 7] {
+            let bytes = answer.clone().into_bytes();
+            let address = server(move |mut stream| {
+                read_request(&mut stream);
+                stream.set_nodelay(true).unwrap();
+                for piece in bytes.chunks(piece) {
+                    stream.write_all(piece).unwrap();
+                    thread::sleep(Duration::from_millis(1)); // lets the check read each piece alone
+                }
+            });
+            for (expected, passes) in [("ready", true), ("other", false)] {
+                let pattern = Pattern::Bytes(expected.into());
+                let check = http_check(PLENTY, |http| http.expect = Some(pattern));
+                let outcome = run(&check, address);
+                assert_eq!(
+                    outcome == Outcome::Passed,
+                    passes,
+                    "{answer:?}: {outcome:?}"
+                );
+            }
+        }
+    }
 }
 
 #[test]
