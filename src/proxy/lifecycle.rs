@@ -416,7 +416,7 @@ impl Proxy {
         self.shared.set_slot_limits(&generation);
         self.shared.access.replace(&old.config, &generation.config);
         let removed_names = &self.shared.removed_names;
-        removed_names.update(&old.groups, &generation.groups);
+        removed_names.replace(removed_names.with(&old.groups), &generation.groups);
         self.shared.generation.store(Arc::clone(&generation));
         self.shared.lift_slot_limits(&generation, old);
         registry.forget_unused_targets();

@@ -5,6 +5,7 @@ use std::collections::HashSet;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+use super::removed_names::GroupName;
 use super::worker::Worker;
 use super::{End, Proxy, View};
 use crate::config::ServiceId;
@@ -24,9 +25,8 @@ const WORKER_TIMEOUT: Duration = Duration::from_secs(1);
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Selection {
     pub address: Option<AddressFilter>,
-    pub group: Option<StickId>,
-    /// Selects sessions whose group is no longer configured, and had this name.
-    pub removed_group: Option<String>,
+    /// Selects sessions of any of these groups, which may have been removed.
+    pub groups: Option<Vec<StickId>>,
     pub services: Option<Vec<ServiceId>>,
     /// Selects sessions whose key contains exactly these bytes from the client's first message.
     pub message: Option<Vec<u8>>,
@@ -39,7 +39,7 @@ impl From<&Question> for Selection {
     fn from(question: &Question) -> Selection {
         match question {
             Question::InGroup(group) => Selection {
-                group: Some(*group),
+                groups: Some(vec![*group]),
                 ..Selection::default()
             },
             Question::Elsewhere { key, group, .. } => Selection {
@@ -57,8 +57,8 @@ pub(crate) struct OpenSession {
     pub key: Key,
     pub port: Port,
     pub service: Option<String>,
-    /// The stick id and name of the session's group, or `None` if no group is assigned yet.
-    pub group: Option<(StickId, Option<String>)>,
+    /// The stick id of the session's group, or `None` if no group is assigned yet.
+    pub group: Option<StickId>,
     /// The server that the session is connected to, or `None` if it is not connected yet.
     pub target: Option<Endpoint>,
     pub age: Duration,
@@ -83,25 +83,39 @@ impl View {
     pub(crate) fn select_group(&self, wanted: &str) -> Result<Selection, String> {
         let groups = &self.generation().groups;
         let has_full_name = |it: &Group| it.settings.full_name().as_deref() == Some(wanted);
-        if wanted.parse::<u32>().is_err() && !groups.iter().any(has_full_name) {
-            let removed = Selection {
-                removed_group: Some(wanted.to_owned()),
-                ..Selection::default()
-            };
-            let count = self.count_sessions(&removed, false);
-            if count.map_err(|busy| busy.to_string())? > 0 {
-                return Ok(removed);
-            }
-            if self.shared.removed_names.contains(wanted) {
-                let other = groups.find(wanted)?.settings.full_name();
-                return Err(format!(
-                    "{wanted:?} is also the name of a removed group; for the configured one, use {}",
-                    other.unwrap_or_default()
-                ));
-            }
+        if wanted.parse::<u32>().is_ok() || groups.iter().any(has_full_name) {
+            let id = groups.find_stick_id(wanted)?;
+            return Ok(Selection::from(&Question::InGroup(id)));
         }
-        let id = groups.find_stick_id(wanted)?;
-        Ok(Selection::from(&Question::InGroup(id)))
+        let removed_names = &self.shared.removed_names;
+        let mut removed = self.groups_in_use().map_err(|busy| busy.to_string())?;
+        removed.retain(|&id| groups.by_stick_id(id).is_none());
+        let has_forgotten_name = removed.iter().any(|&id| removed_names.get(id).is_none());
+        removed.retain(|&id| {
+            removed_names
+                .get(id)
+                .is_some_and(|it| it.is_listed_as(wanted))
+        });
+        if !removed.is_empty() {
+            return Ok(Selection {
+                groups: Some(removed.into_iter().collect()),
+                ..Selection::default()
+            });
+        }
+        let group = groups.find(wanted)?;
+        if has_forgotten_name || removed_names.shares_name_with(group) {
+            return Err(format!(
+                "{wanted:?} may also mean a removed group; for the configured one, use {}",
+                group.settings.full_name().unwrap_or_default()
+            ));
+        }
+        Ok(Selection::from(&Question::InGroup(group.stick_id)))
+    }
+
+    /// Returns the name of a configured or removed group, or `None` if the name is forgotten.
+    pub(crate) fn group_name(&self, id: StickId) -> Option<GroupName> {
+        let configured = self.generation().groups.by_stick_id(id).map(GroupName::of);
+        configured.or_else(|| self.shared.removed_names.get(id))
     }
 
     /// Returns up to `limit` selected sessions, starting at the cursor `from`. Also returns the
@@ -146,6 +160,12 @@ impl View {
     pub(crate) fn servers_in_use(&self) -> Result<Vec<Endpoint>, WorkerBusy> {
         let servers = self.ask_workers(Worker::servers_in_use)?;
         Ok(servers.into_iter().flatten().collect())
+    }
+
+    /// Returns the groups that open sessions use, including removed groups.
+    fn groups_in_use(&self) -> Result<HashSet<StickId>, WorkerBusy> {
+        let groups = self.ask_workers(Worker::groups_in_use)?;
+        Ok(groups.into_iter().flatten().collect())
     }
 
     /// Runs `question` on all workers at the same time, and returns their answers.
@@ -200,6 +220,11 @@ impl Worker {
         let sessions = self.sessions().0.starting_at(0);
         let servers = HashSet::<_>::from_iter(sessions.filter_map(|(_, it)| it.endpoint()));
         servers.into_iter().cloned().collect()
+    }
+
+    fn groups_in_use(&mut self) -> HashSet<StickId> {
+        let sessions = self.sessions().0.starting_at(0);
+        sessions.filter_map(|(_, it)| it.assigned_id()).collect()
     }
 
     fn count(&mut self, selection: &Selection, close: bool) -> u64 {

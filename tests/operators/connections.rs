@@ -6,7 +6,7 @@ use std::process::Command;
 use serde_json::{Value, json};
 
 use super::{FILE, assert_reset, expect, words};
-use crate::services::{Scene, mqtt};
+use crate::services::{Scene, mqtt, settings};
 use crate::support::udp::{UdpClient, UdpServer};
 use crate::support::{client, eventually, http, named_service, proxy};
 
@@ -176,6 +176,29 @@ fn hints_have_the_folder_that_the_user_gave() {
 
 #[test]
 fn connections_of_a_removed_group_are_found_by_the_listed_name() {
+    close_removed_groups(|scene, file| scene.reload(file));
+}
+
+#[test]
+fn removed_groups_keep_their_names_through_upgrades() {
+    close_removed_groups(|scene, file| {
+        scene.reload(file);
+        scene.proxy.upgrade();
+        scene.proxy.upgrade();
+    });
+}
+
+#[test]
+fn groups_that_an_upgrade_removes_keep_their_names() {
+    close_removed_groups(|scene, file| {
+        let text = settings(&scene.block, file).text();
+        scene.proxy.write_config(&text);
+        scene.proxy.upgrade();
+    });
+}
+
+/// Lets `apply` put a file in force that lacks two groups with connections, and closes those connections.
+fn close_removed_groups(apply: impl Fn(&mut Scene, &str)) {
     let file = |top_level: &str, cache: &str| {
         format!(
             "expiration = '5m'\nports = 5280\n{top_level}\n[services.cache]\nports = 5281\n{cache}"
@@ -187,7 +210,7 @@ fn connections_of_a_removed_group_are_found_by_the_listed_name() {
         "groups.birch.portmap = '$b'",
     ));
     let removed = [5280, 5281].map(|port| scene.open(0, port, b"").1);
-    scene.reload(&file(only_c, only_c));
+    apply(&mut scene, &file(only_c, only_c));
     let (_, kept) = scene.open(1, 5281, b"");
     let run = |line: &str| scene.proxy.subcommand(&words(line));
     expect(&run("connections"), 0, &["7 (alder)", "cache/birch"]);
@@ -217,6 +240,7 @@ fn the_listed_name_of_a_removed_group_wins_over_a_short_name() {
     scene.reload(top_level);
     scene.reload(&with_web);
     let (_, of_configured) = scene.open(0, 5281, b"");
+    scene.proxy.upgrade();
     let close = words("connections close --group a");
     expect(&scene.proxy.subcommand(&close), 0, &["1 connection closed"]);
     assert_reset(&of_removed);
@@ -248,4 +272,40 @@ fn a_short_name_closes_connections_unless_a_removed_group_had_it_too() {
     client::exchange(&second, b"still open").unwrap();
     scene.command("connections close --group web/a");
     assert_reset(&second);
+}
+
+#[test]
+fn the_connections_of_a_removed_service_keep_its_name_through_an_upgrade() {
+    let mail = "[services.mail]\nports = 5281\nsticky = false\ngroups.a.portmap = '$b'";
+    let mut scene = Scene::start(&format!("{FILE}{mail}"));
+    let (_, of_removed) = scene.open(0, 5281, b"");
+    scene.reload(FILE);
+    scene.proxy.upgrade();
+    assert_eq!(listed(&scene, "--group mail/a")[0]["service"], "mail");
+    scene.command("connections close --group mail/a");
+    assert_reset(&of_removed);
+}
+
+#[test]
+fn a_short_name_is_refused_while_a_group_with_a_forgotten_name_has_connections() {
+    let web = "[services.web]\nports = 5280\nsticky = false\ngroups.a.portmap = '$a'\n";
+    let mail =
+        |groups: &str| format!("{web}[services.mail]\nports = 5281\nsticky = false\n{groups}");
+    let mut scene = Scene::start(&mail("groups.a.portmap = '$b'"));
+    let [of_web, of_removed] = [5280, 5281].map(|port| scene.open(0, port, b"").1);
+    // Two rounds remove more groups than the process remembers.
+    for round in 0..2 {
+        let groups = (0..2_100).map(|it| format!("groups.g{round}-{it}.portmap = '$c'\n"));
+        scene.reload(&mail(&String::from_iter(groups)));
+        scene.reload(web);
+    }
+    let close = words("connections close --group a");
+    expect(&scene.proxy.subcommand(&close), 1, &["use web/a"]);
+    client::exchange(&of_web, b"still open").unwrap();
+
+    drop(of_removed);
+    eventually("only one connection is left", || {
+        listed(&scene, "").len() == 1
+    });
+    expect(&scene.proxy.subcommand(&close), 0, &["1 connection closed"]);
 }

@@ -21,6 +21,7 @@ use serde::{Deserialize, Serialize};
 use super::Proxy;
 use super::counters::HandedCounters;
 use super::limits::client_rates::HandedRates;
+use super::removed_names::GroupName;
 use super::session::HandedSession;
 use super::worker::Worker;
 use super::worker::inbox::WorkerTask;
@@ -40,6 +41,9 @@ const SESSIONS_PER_MESSAGE: usize = MAX_DESCRIPTORS / 6;
 #[derive(Debug, Serialize, Deserialize)]
 pub struct HandedProxy {
     groups: Vec<HandedGroup>,
+    /// The names of the configured and the removed groups. 0.7.1 and earlier versions send none.
+    #[serde(default)]
+    group_names: Vec<GroupName>,
     counters: HandedCounters,
     rates: HandedRates,
 }
@@ -89,9 +93,10 @@ impl Proxy {
     /// Copies the groups' state, the counters and the clients' connection rates for an upgrade. The
     /// proxy must be paused.
     pub fn hand_over(&self) -> HandedProxy {
-        let shared = &self.shared;
+        let (shared, groups) = (&self.shared, &self.generation().groups);
         HandedProxy {
-            groups: self.generation().groups.hand_over(),
+            groups: groups.hand_over(),
+            group_names: shared.removed_names.with(groups),
             counters: HandedCounters::of(shared),
             rates: shared.client_rates.hand_over(shared.clock.now()),
         }
@@ -102,6 +107,8 @@ impl Proxy {
     pub fn take_over(&self, handed: HandedProxy) {
         let generation = self.generation();
         generation.groups.take_over(&handed.groups);
+        let removed_names = &self.shared.removed_names;
+        removed_names.replace(handed.group_names, &generation.groups);
         self.statuses().accept_as_logged(&generation);
         handed.counters.add_to(&self.shared);
         self.shared.client_rates.take_over(handed.rates);

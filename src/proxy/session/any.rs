@@ -8,7 +8,7 @@ use std::time::Duration;
 use mio::event::Event;
 
 use super::{Review, Session, State, Step, Tcp, Transport, Udp};
-use crate::groups::GroupCounters;
+use crate::groups::{GroupCounters, StickId};
 use crate::net::address::Endpoint;
 use crate::proxy::End;
 use crate::proxy::generation::ServiceView;
@@ -97,6 +97,10 @@ impl AnySession {
 
     pub(in crate::proxy) fn describe(&self, cx: &Context) -> OpenSession {
         either!(self, it => it.describe(cx))
+    }
+
+    pub(in crate::proxy) fn assigned_id(&self) -> Option<StickId> {
+        either!(self, it => it.assigned_id())
     }
 
     /// Returns the server that the session is connected to, or last tried to connect to.

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 
 use super::failure::MIN_WAIT;
 use super::{Session, Transport};
+use crate::groups::StickId;
 use crate::net::address::Endpoint;
 use crate::proxy::lasting::{Ends, Record};
 use crate::proxy::open_sessions::{OpenSession, Selection};
@@ -13,20 +14,19 @@ use crate::stick_table::{Client, Key, KeyRef};
 
 impl<T: Transport> Session<T> {
     pub(super) fn is_selected(&self, cx: &Context, selection: &Selection) -> bool {
-        let group = || self.assigned_group().map(|it| it.stick_id);
+        let group = self.assigned_id();
         let is_elsewhere = |(key, except): &(Key, _)| {
-            T::connected(self).is_some() && self.is_of(cx, key.as_ref()) && group() != Some(*except)
+            T::connected(self).is_some() && self.is_of(cx, key.as_ref()) && group != Some(*except)
         };
         let has_message =
             |it| self.key().parts().message == Some(&self.config().message_in_key(it));
         selection
             .address
             .is_none_or(|it| it.contains(self.client_address.ip()))
-            && selection.group.is_none_or(|it| group() == Some(it))
             && selection
-                .removed_group
-                .as_deref()
-                .is_none_or(|it| self.is_in_removed_group(cx, it))
+                .groups
+                .as_ref()
+                .is_none_or(|wanted| group.is_some_and(|it| wanted.contains(&it)))
             && selection
                 .services
                 .as_ref()
@@ -35,16 +35,10 @@ impl<T: Transport> Session<T> {
             && selection.elsewhere.as_ref().is_none_or(is_elsewhere)
     }
 
-    /// Returns whether the session's group is no longer configured, and `tcpffee connections` lists
-    /// it as `name`. That list omits the service's name only if it shows the group's number.
-    fn is_in_removed_group(&self, cx: &Context, name: &str) -> bool {
-        self.assigned_group().is_some_and(|group| {
-            let shows_number = !group.stick_id.as_number().may_be_derived();
-            let in_force = &cx.shared.generation.load().groups;
-            in_force.by_stick_id(group.stick_id).is_none()
-                && (group.settings.full_name().as_deref() == Some(name)
-                    || (shows_number && group.settings.name.as_deref() == Some(name)))
-        })
+    /// Returns the stick id of the session's group. Unlike `assigned_group`, this also works if the
+    /// group was removed before an upgrade.
+    pub(super) fn assigned_id(&self) -> Option<StickId> {
+        self.assignment.map(|it| it.group)
     }
 
     fn is_of(&self, cx: &Context, key: KeyRef<'_>) -> bool {
@@ -96,9 +90,7 @@ impl<T: Transport> Session<T> {
             key: key.unwrap_or_else(|| self.key().to_key()),
             port: self.listened(),
             service: self.config().name.clone(),
-            group: self
-                .assigned_group()
-                .map(|it| (it.stick_id, it.settings.name.clone())),
+            group: self.assigned_id(),
             target: T::connected(self).and(self.endpoint().cloned()),
             age: cx.now.since(self.accepted),
             idle: cx

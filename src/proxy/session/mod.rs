@@ -541,9 +541,7 @@ impl<T: Transport> Session<T> {
     /// Returns the session's assigned group. If it has none, returns the last group that it failed
     /// to reach.
     pub(super) fn group(&self) -> Option<StickId> {
-        self.assignment
-            .map(|assignment| assignment.group)
-            .or_else(|| self.tried.last().copied())
+        self.assigned_id().or_else(|| self.tried.last().copied())
     }
 
     /// Adds newly relayed bytes to the group's counters. `before` is an earlier result of

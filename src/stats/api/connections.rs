@@ -7,8 +7,7 @@ use utoipa::ToSchema;
 use super::stick_table::parse_cursor;
 use super::{Statistics, seconds};
 use crate::config::{GroupId, canonical};
-use crate::groups::Groups;
-use crate::proxy::{OpenSession, Selection, WorkerBusy};
+use crate::proxy::{OpenSession, Selection, View, WorkerBusy};
 use crate::stats::request::{Query, Request};
 use crate::stats::response::Response;
 #[cfg(test)]
@@ -39,7 +38,7 @@ pub(in crate::stats) fn connections(request: &Request<'_>) -> Result<Response, R
     let generation = statistics.sources.proxy.generation();
     let selection = Selection {
         address: query.take("ip", AddressFilter::parse)?,
-        group: group.map(|id| generation.groups.stick_id_for(GroupId(id))),
+        groups: group.map(|id| vec![generation.groups.stick_id_for(GroupId(id))]),
         ..Selection::default()
     };
     query.finish()?;
@@ -48,7 +47,7 @@ pub(in crate::stats) fn connections(request: &Request<'_>) -> Result<Response, R
         && let Err(unknown) = generation.groups.find(&id.to_string())
     {
         let of_group = Selection {
-            group: selection.group,
+            groups: selection.groups.clone(),
             ..Selection::default()
         };
         if matches!(
@@ -118,29 +117,27 @@ impl Statistics {
     ) -> Result<ConnectionPage, WorkerBusy> {
         let proxy = &self.sources.proxy;
         let (sessions, next) = proxy.sessions(selection, after.unwrap_or_default(), limit)?;
-        let generation = proxy.generation();
         Ok(ConnectionPage {
-            entries: sessions
-                .into_iter()
-                .map(|it| shown(it, &generation.groups))
-                .collect(),
+            entries: sessions.into_iter().map(|it| shown(it, proxy)).collect(),
             total: proxy.connections(),
             next: next.map(|next| next.to_u64().to_string()),
         })
     }
 }
 
-pub(super) fn shown(session: OpenSession, groups: &Groups) -> Connection {
-    let (group, name) = session.group.unzip();
-    let in_force = group.and_then(|id| groups.by_stick_id(id));
+pub(super) fn shown(session: OpenSession, proxy: &View) -> Connection {
+    let groups = &proxy.generation().groups;
+    let named = session.group.and_then(|id| proxy.group_name(id));
+    let (service, group_name) = named.map(|it| (it.service, it.name)).unwrap_or_default();
     Connection {
         client: canonical(session.client).to_string(),
         key: session.key.as_ref().to_string(),
         protocol: if session.port.is_udp() { "udp" } else { "tcp" }.to_owned(),
         port: session.port.number(),
-        service: session.service,
-        group: group.map(|id| groups.number_for(id).0),
-        group_name: in_force.map_or(name.flatten(), |it| it.settings.name.clone()),
+        // After an upgrade, only the group's name still has the name of a removed service.
+        service: session.service.or(service),
+        group: session.group.map(|id| groups.number_for(id).0),
+        group_name,
         target: session.target.map(|it| it.to_string()),
         age_seconds: seconds(session.age),
         idle_seconds: seconds(session.idle),

@@ -258,7 +258,7 @@ impl Statistics {
             connections: open
                 .iter()
                 .take(MAX_LISTED)
-                .map(|&it| connections::shown(it.clone(), groups))
+                .map(|&it| connections::shown(it.clone(), &self.sources.proxy))
                 .collect(),
             connections_left_out: open.len().saturating_sub(MAX_LISTED) as u64,
             failures: failed.into_iter().map(Failure::from).collect(),

@@ -290,7 +290,7 @@ impl<'a> Rig<'a> {
                 failed.find(|it| it.client == client).first()?.end,
             ));
         };
-        let Some((id, _)) = session.group else {
+        let Some(id) = session.group else {
             return Some(Fate::AwaitsChecks);
         };
         let generation = self.proxy.generation();
