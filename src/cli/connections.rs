@@ -28,7 +28,7 @@ pub fn connections(state: &StateDir, filter: &ConnectionsFilter, json: bool) -> 
         row,
     };
     let printed = list.print(&RunningProcess::new(state));
-    printed.map_or_else(|failure| failure.print(), |()| Exit::Done.into())
+    printed.map_or_else(|failure| failure.print(), |_| Exit::Done.into())
 }
 
 fn row(connection: &Connection) -> Vec<String> {

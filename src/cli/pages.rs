@@ -29,8 +29,10 @@ pub(super) struct List<'a, T> {
 }
 
 impl<T: DeserializeOwned> List<'_, T> {
-    pub fn print(mut self, process: &RunningProcess) -> Result<(), Failure> {
-        let (mut left, mut after) = (self.limit.unwrap_or(u64::MAX), None);
+    /// Prints the list, and returns whether it had any entry.
+    pub fn print(mut self, process: &RunningProcess) -> Result<bool, Failure> {
+        let limit = self.limit.unwrap_or(u64::MAX);
+        let (mut left, mut after) = (limit, None);
         loop {
             let command = (self.command)(after);
             let name = command.to_string();
@@ -46,17 +48,18 @@ impl<T: DeserializeOwned> List<'_, T> {
             entries.truncate(max);
             left -= entries.len() as u64;
             if try_print(&self.text(&entries)).is_err() {
-                return Ok(()); // the reader of standard output has gone, as with `| head`
+                break; // the reader of standard output has gone, as with `| head`
             }
             if is_cut || (left == 0 && page.next.is_some()) {
                 print_error(&format!("there may be more {name} than --limit allows"));
-                return Ok(());
+                break;
             }
             if page.next.is_none() {
-                return Ok(());
+                break;
             }
             after = page.next;
         }
+        Ok(left < limit)
     }
 
     /// Formats a page. JSON is printed as the running process has sent it.

@@ -2,14 +2,17 @@
 
 use std::process::ExitCode;
 
+use serde::Deserialize;
+
 use super::Exit;
-use super::client::RunningProcess;
+use super::client::{Failure, RunningProcess};
 use super::output::{Column, Table, duration, escaped, left, right};
 use super::pages::{List, group_handle};
 use crate::config::StateDir;
 use crate::control::command::Command;
 use crate::control::{SticksQuery, address_or_network};
-use crate::stats::api::stick_table::Stick;
+use crate::stats::api::services::{ServiceSummary, no_such_service};
+use crate::stats::api::stick_table::{Stick, group_within};
 
 /// The options of `tcpffee sticks`: which sticks to print, and in which format.
 #[derive(Clone, Debug, PartialEq, Eq, clap::Args)]
@@ -34,9 +37,11 @@ pub struct SticksFilter {
 
 /// Prints the sticks that match `filter`, as a table or as JSON lines.
 pub fn sticks(state: &StateDir, filter: SticksFilter) -> ExitCode {
+    let service = filter.service.as_deref();
     let list = List {
         command: &|after| {
-            let (group, ip) = (filter.group.clone(), filter.ip.clone());
+            let group = filter.group.as_deref().map(|it| group_within(service, it));
+            let ip = filter.ip.clone();
             Command::Sticks(SticksQuery { after, group, ip })
         },
         is_wanted: &|stick: &Stick| filter.service.is_none() || stick.service == filter.service,
@@ -44,8 +49,27 @@ pub fn sticks(state: &StateDir, filter: SticksFilter) -> ExitCode {
         table: (!filter.json).then(table),
         row,
     };
-    let printed = list.print(&RunningProcess::new(state));
+    let process = RunningProcess::new(state);
+    let printed = list.print(&process).and_then(|has_sticks| match service {
+        // A removed service is known for as long as it has sticks.
+        Some(name) if !has_sticks => require_service(&process, name),
+        _ => Ok(()),
+    });
     printed.map_or_else(|failure| failure.print(), |()| Exit::Done.into())
+}
+
+/// Fails if the running process has no service with this name.
+fn require_service(process: &RunningProcess, name: &str) -> Result<(), Failure> {
+    #[derive(Deserialize)]
+    struct Status {
+        services: Vec<ServiceSummary>,
+    }
+    let Status { services } = process.ask(Command::Status)?;
+    let names = Vec::from_iter(services.iter().filter_map(|it| it.name.as_deref()));
+    if names.contains(&name) {
+        return Ok(());
+    }
+    Err(Failure::refused([no_such_service(name, &names)]))
 }
 
 fn table() -> Table {
@@ -82,7 +106,6 @@ fn row(stick: &Stick) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use serde::Deserialize;
     use serde_json::{Value, json};
 
     use super::*;

@@ -309,3 +309,26 @@ fn a_short_name_is_refused_while_a_group_with_a_forgotten_name_has_connections()
     });
     expect(&scene.proxy.subcommand(&close), 0, &["1 connection closed"]);
 }
+
+#[test]
+fn sticks_of_a_service_are_filtered_by_that_services_groups() {
+    let mail = "[services.mail]\nports = 5281\ngroups.a.portmap = '$b'";
+    let scene = Scene::start(&format!("{FILE}{mail}"));
+    let run = |line: &str| scene.proxy.subcommand(&words(line));
+    expect(&run("sticks --service mail"), 0, &["KEY"]);
+    expect(
+        &run("sticks --service mial"),
+        1,
+        &["no service", "services are mail"],
+    );
+
+    let _open = [5280, 5281].map(|port| scene.open(0, port, b"").1);
+    for group in ["a", "mail/a"] {
+        let line = format!("sticks --service mail --group {group}");
+        expect(&run(&line), 0, &["mail@"]);
+        let sticks = scene.list(&format!("stick_table?service=mail&group={group}"));
+        assert_eq!(sticks.len(), 1, "{group}");
+    }
+    let of_other_service = run("sticks --service mail --group b");
+    expect(&of_other_service, 1, &["no group \"mail/b\""]);
+}

@@ -85,7 +85,7 @@ impl Statistics {
 }
 
 /// Returns the error for a request that names a service which is not among the configured `names`.
-pub(super) fn no_such_service(name: &str, names: &[&str]) -> String {
+pub(crate) fn no_such_service(name: &str, names: &[&str]) -> String {
     if names.is_empty() {
         return "the file has no named services".to_owned();
     }

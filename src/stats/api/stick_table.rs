@@ -48,12 +48,17 @@ const MAX_SEARCHED_SLOTS: usize = 4 << 20;
     responses((status = 200, description = "A page of the table", body = StickPage), Refused, Busy)))]
 pub fn stick_table(request: &Request<'_>) -> Result<Response, Response> {
     let mut query = Query::parse(request.query)?;
+    let service = query.take("service", |name| Ok(name.to_owned()))?;
+    let group_id = |group: &str| {
+        let group = group_within(service.as_deref(), group);
+        request.statistics.group_id(&group)
+    };
     let selection = StickSelection {
         limit: query.limit()?,
         after: query.take("after", parse_cursor)?,
-        group: query.take("group", |it| request.statistics.group_id(it))?,
+        group: query.take("group", group_id)?,
         address: query.take("ip", AddressFilter::parse)?,
-        service: query.take("service", |name| Ok(name.to_owned()))?,
+        service,
     };
     query.finish()?;
     if selection.after.is_none() {
@@ -61,6 +66,17 @@ pub fn stick_table(request: &Request<'_>) -> Result<Response, Response> {
         checked.map_err(|why| Response::problem(400, why))?;
     }
     Ok(Response::json(&request.statistics.sticks_page(&selection)))
+}
+
+/// Completes the short name of a `group` to `SERVICE/NAME`, if the same filter names a `service`.
+/// Otherwise the short name could select another service's group, and the list would look empty.
+pub(crate) fn group_within(service: Option<&str>, group: &str) -> String {
+    match service.map(|name| format!("{name}/")) {
+        Some(prefix) if group.parse::<u32>().is_err() && !group.starts_with(&prefix) => {
+            prefix + group
+        }
+        _ => group.to_owned(),
+    }
 }
 
 pub(super) fn parse_cursor(text: &str) -> Result<Cursor, String> {
