@@ -3,8 +3,10 @@
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::sync::LazyLock;
 
 use clap::CommandFactory;
+use regex_lite::{Captures, Regex};
 use serde::de::DeserializeOwned;
 
 use super::output::{escaped, print, print_error};
@@ -18,6 +20,11 @@ use crate::util::{joined, shell_word};
 
 /// The advice that is printed if the running process does not recognise a command.
 const RUN_INSTALLED: &str = "restart it, or use `tcpffee upgrade`, to run the installed version";
+
+/// Matches a text in double quotes, or the beginning of an advised command. Captures the subcommand.
+static QUOTED_TEXT_OR_COMMAND: LazyLock<Regex> = LazyLock::new(|| {
+    Regex::new(r#""(?:\\.|[^"\\\n])*"|`tcpffee (\w+)"#).expect("the pattern is valid")
+});
 
 /// Sends a command to the running process and prints the result.
 pub(crate) fn send(state: &StateDir, command: Command) -> ExitCode {
@@ -215,20 +222,18 @@ impl ProcessOption {
     }
 
     /// Inserts the option between `tcpffee` and the subcommand, in every command that `text` advises.
-    /// Such a command stands in backticks. It stays as it is if it has an option already.
+    /// Such a command stands in backticks. It stays as it is if it has an option already, or if it is
+    /// within double quotes, which enclose foreign text such as a check's output.
     pub fn insert_into(&self, text: &str) -> String {
-        const PROGRAM: &str = "`tcpffee ";
-        let mut parts = text.split(PROGRAM);
-        let mut result = parts.next().unwrap_or_default().to_owned();
-        for part in parts {
-            result += PROGRAM;
-            let word = part.split(|c: char| !c.is_alphanumeric()).next();
-            if self.subcommands.iter().any(|it| Some(&**it) == word) {
-                result += &format!("{} ", self.words);
+        let insert = |found: &Captures<'_>| match found.get(1).map(|it| it.as_str()) {
+            Some(word) if self.subcommands.iter().any(|it| it == word) => {
+                format!("`tcpffee {} {word}", self.words)
             }
-            result += part;
-        }
-        result
+            _ => found[0].to_owned(),
+        };
+        QUOTED_TEXT_OR_COMMAND
+            .replace_all(text, insert)
+            .into_owned()
     }
 }
 
@@ -250,8 +255,15 @@ mod tests {
             "`tcpffee run my.toml --state ./state`",
             "the program printed: tcpffee check failed",
             "`tcpffee --name y status`",
+            r#"exited with 1: "a \" or \\, see `tcpffee status`""#,
         ] {
             assert_eq!(option.insert_into(text), text);
+        }
+        for before in [r#"received "a\\"; "#, "a group called 5\" disk\n"] {
+            assert_eq!(
+                option.insert_into(&format!("{before}`tcpffee status` shows \"b\"")),
+                format!("{before}`tcpffee --name x status` shows \"b\"")
+            );
         }
     }
 }

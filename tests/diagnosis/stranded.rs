@@ -136,7 +136,7 @@ fn the_log_advises_commands_with_the_state_folder_of_its_process() {
 }
 
 #[test]
-fn the_log_adds_the_state_folder_to_no_text_of_a_user() {
+fn neither_log_nor_commands_add_the_state_folder_to_the_text_of_a_user() {
     let (block, folder) = (AddressBlock::claim(), tempfile::tempdir().unwrap());
     let words = "tcpffee check failed, see `tcpffee status`";
     let check = format!(
@@ -150,6 +150,14 @@ fn the_log_adds_the_state_folder_to_no_text_of_a_user() {
         .log
         .wait("the check's output", |it| it.contains("check failed"));
     assert!(line.contains(words), "{line}");
+    proxy.log.wait("the start", |it| it.contains(" ready: "));
+    for command in [&["status"][..], &["explain", "192.0.2.7"]] {
+        let state = ["--state", folder.path().to_str().unwrap()];
+        let text = || proxy.subcommand(&[&state, command].concat()).text;
+        eventually("the check's output is shown unchanged", || {
+            text().contains(words)
+        });
+    }
 }
 
 #[test]
