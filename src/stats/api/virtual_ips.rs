@@ -50,9 +50,9 @@ impl Statistics {
     /// Returns the virtual IPs with their holders.
     pub(super) fn virtual_ips(&self) -> BTreeMap<IpAddr, Holders> {
         let config = &self.sources.proxy.generation().config;
-        let addresses = configured(config);
-        let applies = self.sources.cluster.is_some() && !addresses.is_empty();
-        let Some(Ok(here)) = applies.then(sys::interface_addresses) else {
+        let addresses = self.sources.cluster.as_ref().map(|_| configured(config));
+        let addresses = addresses.unwrap_or_default();
+        let Some(Ok(here)) = (!addresses.is_empty()).then(sys::interface_addresses) else {
             return BTreeMap::new();
         };
         let (hosts, watch) = (peer_hosts(&config.peers), self.virtual_ips.locked());
@@ -96,13 +96,17 @@ impl Statistics {
     }
 }
 
-/// Returns the `movable_addresses`, and each `bind_addr` with `freebind`. A witness and a standalone
-/// node have no virtual IP.
+/// Returns the `movable_addresses`, and each `bind_addr` with `freebind` that is no node's own address.
+/// A witness has no virtual IP.
 fn configured(config: &ProcessSettings) -> BTreeSet<&IpAddr> {
-    if config.peers.is_empty() || config.is_witness {
+    if config.is_witness {
         return BTreeSet::new();
     }
-    let is_of_node = |ip: IpAddr| config.peers.iter().any(|it| it.host.parse() == Ok(ip));
+    let is_of_node = |ip: IpAddr| match &config.peers[..] {
+        // Without `[[peers]]`, a virtual IP differs from an own address only while another node holds it.
+        [] => may_be_held_unseen(ip),
+        peers => peers.iter().any(|it| it.host.parse() == Ok(ip)),
+    };
     let services = config.services.iter().filter(|it| it.freebind);
     services
         .flat_map(|it| &it.bind_addrs)
