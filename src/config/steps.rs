@@ -17,7 +17,7 @@ pub(super) const MAX_STEP_BYTES: usize = 4096;
 /// a search takes.
 const MAX_REGEX_BYTES: usize = 64 * 1024;
 /// The maximum number of bytes that [`quoted_bytes`] shows.
-const MAX_SHOWN_BYTES: usize = 160;
+pub const MAX_SHOWN_BYTES: usize = 160;
 
 const EXPECTED_STEP: &str = "a table with exactly one of the keys send, expect and expect_regex";
 

@@ -1,11 +1,12 @@
 //! People see names, no hashes and no secrets, and a short `status` even with many groups.
 
 use std::fs::{self, Permissions};
+use std::io::Write;
 use std::os::unix::fs::PermissionsExt;
 
 use super::expect;
 use crate::services::{Scene, settings};
-use crate::support::{eventually, http};
+use crate::support::{Backend, client, eventually, http};
 
 const FILE: &str = "expiration = 300\nservices.shop = { ports = 5280, servers = '$a' }\n\
                     services.mail = { ports = 5281, servers = ['$a:5281', '$b'] }";
@@ -91,22 +92,54 @@ fn the_query_of_a_check_is_shown_nowhere() {
     assert_eq!(shown.lines().find(|it| it.contains("sesame")), None);
 }
 
-#[test]
-fn the_query_is_masked_in_an_answer_that_repeats_it() {
-    let scene = Scene::start(
+/// Runs a check with these `keys` against a server that sends this `answer`, until the statistics
+/// show the `quoted` text.
+fn expect_quoted(keys: &str, answer: &str, quoted: &str) {
+    let scene = Scene::start(&format!(
         "expiration = 9\nports = 5280\nservers = '$a'\n\
-        healthchecks = [{ http_target = '/up?a=1&token=sesame', http_expect = 'ready', port = 5289, interval = 0.1, fall = 1 }]",
-    );
-    let _server = crate::support::Backend::start("web", scene.block.backend(0), &[5289], |it| {
-        let answer = b"HTTP/1.1 200 OK\r\nContent-Length: 27\r\n\r\nno /up?a=1&amp;token=sesame";
+        healthchecks = [{{ {keys}, port = 5289, interval = 1, timeout = 1, fall = 1 }}]"
+    ));
+    let answer = answer.to_owned();
+    let _server = Backend::start("web", scene.block.backend(0), &[5289], move |it| {
         // The check may leave at any time.
-        let _ = std::io::Write::write_all(&mut &*it.stream, answer);
-        crate::support::client::drain(&it.stream);
+        let _ = (&*it.stream).write_all(answer.as_bytes());
+        client::drain(&it.stream);
     });
     let shown = || http::get(scene.proxy.statistics(), "/api/v1/healthchecks").text();
-    eventually("the answer is quoted", || {
-        shown().contains("no /up?***&amp;************")
-    });
+    eventually("the answer is quoted", || shown().contains(quoted));
+}
+
+fn http_response(body: &str) -> String {
+    let length = body.len();
+    format!("HTTP/1.1 200 OK\r\nContent-Length: {length}\r\n\r\n{body}")
+}
+
+#[test]
+fn the_query_is_masked_in_an_answer_that_repeats_it() {
+    expect_quoted(
+        "http_target = '/up?a=1&token=sesame', http_expect = 'ready'",
+        &http_response("no /up?a=1&amp;token=sesame"),
+        "no /up?***&amp;************",
+    );
+}
+
+#[test]
+fn headers_and_body_are_masked_in_an_answer_that_repeats_them() {
+    expect_quoted(
+        r#"http_headers = { Authorization = 'Token sesame', Host = 'example.net', X-Depth = '1' },
+        http_method = 'POST', http_body = '{"pw":"hunter2"}', http_expect = 'ready'"#,
+        &http_response("example.net: error 1 for sesame and hunter2"),
+        "example.net: error 1 for ****** and *******",
+    );
+}
+
+#[test]
+fn the_text_of_a_send_is_masked_in_an_answer_that_repeats_it() {
+    expect_quoted(
+        r"steps = [{ send = 'AUTH sesame\r\n' }, { expect = '+OK' }]",
+        "-ERR unknown command AUTH sesame",
+        "-ERR unknown command AUTH ******",
+    );
 }
 
 #[test]

@@ -15,11 +15,12 @@ use ureq::unversioned::transport::{
 };
 use ureq::{Agent, Error, RequestBuilder, Timeout};
 
-use crate::config::{HealthCheck, HttpCheck, HttpMethod, TargetAddr, quoted_bytes};
+use crate::config::{HealthCheck, HttpCheck, HttpMethod, TargetAddr};
 use crate::util::locks::Lock;
 
 use super::connection::Connection;
 use super::http_heads::ResponseHeads;
+use super::secrets::quoted_http_answer;
 use super::tls::{TlsErrorExplainer, TlsSession};
 use super::{
     Deadline, Failure, MAX_BODY_BYTES, MAX_HEADER_BYTES, NotRun, Outcome, outcome_of_errno,
@@ -125,25 +126,9 @@ impl HttpProbe {
             None => Outcome::Passed,
             Some(pattern) => Outcome::Failed(Failure::Answer(format!(
                 "the body lacks {pattern}{part}: received {}",
-                quoted_bytes(&self.without_query(body))
+                quoted_http_answer(body, &self.check)
             ))),
         }
-    }
-
-    /// Returns `body` with each parameter of the request's query replaced by asterisks. Error pages
-    /// often repeat the request, and its query may contain a secret token. The parameters are
-    /// masked separately, because such pages often escape the `&` between them.
-    fn without_query(&self, body: &[u8]) -> Vec<u8> {
-        let query = self.check.target.split_once('?').unwrap_or_default().1;
-        let mut shown = body.to_vec();
-        for part in query.split('&').filter(|it| !it.is_empty()) {
-            let places = body
-                .windows(part.len())
-                .enumerate()
-                .filter(|(_, it)| *it == part.as_bytes());
-            places.for_each(|(at, _)| shown[at..at + part.len()].fill(b'*'));
-        }
-        shown
     }
 
     /// Sends the request. Returns the response's status, and as much of its body as arrived in

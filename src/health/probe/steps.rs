@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use rustix::io::Errno;
 
-use crate::config::{Pattern, Protocol, Step, quoted_bytes};
+use crate::config::{Pattern, Protocol, Step};
 
 use super::connection::Connection;
+use super::secrets::quoted_step_answer;
 use super::tls::TlsSession;
 use super::{Deadline, Failure, MAX_ANSWER_BYTES, Outcome, outcome_of_errno};
 
@@ -79,7 +80,7 @@ impl<'a> Exchange<'a> {
                 Step::Send(bytes) => self.send(&[repeated, bytes].concat()),
                 Step::Expect(pattern) => self.expect(pattern),
             };
-            result.map_err(|outcome| self.at_step(at + 1, step, outcome))?;
+            result.map_err(|outcome| self.at_step(steps, at, outcome))?;
         }
         match self.connection.protocol {
             Protocol::Tcp => self.close(steps.last())?,
@@ -183,12 +184,12 @@ impl<'a> Exchange<'a> {
 
     /// Adds details to a failure: the step that failed, and the bytes that arrived instead of the
     /// expected bytes. Other outcomes and ICMP errors are returned unchanged.
-    fn at_step(&self, number: usize, step: &Step, outcome: Outcome) -> Outcome {
+    fn at_step(&self, steps: &[Step], at: usize, outcome: Outcome) -> Outcome {
         let cause = match outcome {
             Outcome::Failed(cause) if !cause.is_icmp_error() => cause,
             other => return other,
         };
-        let received = quoted_bytes(&self.unmatched);
+        let received = quoted_step_answer(&self.unmatched, steps);
         let problem = match cause {
             _ if self.unmatched.is_empty() => cause.to_string(),
             Failure::NoAnswer(_) => format!("received {received}, and no match before the timeout"),
@@ -198,8 +199,8 @@ impl<'a> Exchange<'a> {
             _ => format!("received {received}; {cause}"),
         };
         Outcome::Failed(Failure::Step {
-            number,
-            step: step.to_string(),
+            number: at + 1,
+            step: steps[at].to_string(),
             problem,
             is_answered: self.has_received && !self.unmatched.is_empty(),
         })
