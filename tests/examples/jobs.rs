@@ -243,6 +243,12 @@ fn recording_the_clients_keeps_an_earlier_log_level() {
     assert!(log_after_recording("RUST_LOG=info").contains("client=127.0.0.5"));
 }
 
+#[test]
+#[ignore = "needs root"]
+fn recording_the_clients_keeps_an_earlier_text_pattern() {
+    assert!(log_after_recording("RUST_LOG=info/[a-z]").contains("client=127.0.0.5"));
+}
+
 /// Records the clients as printed, with this line in `/etc/default/tcpffee`. Returns the log after
 /// one connection.
 fn log_after_recording(earlier: &str) -> String {
