@@ -149,7 +149,7 @@ fn measure_health(server: SocketAddr, from: IpAddr, lasting: Duration) -> (Vec<D
 
 #[test]
 #[ignore = "takes long"]
-fn two_thousand_slow_clients_do_not_delay_others_or_the_proxy() {
+fn a_crowd_of_slow_clients_does_not_delay_others_or_the_proxy() {
     let _turn = crate::wait_for_turn();
     let fleet = Fleet::on_ports(1, &[PORT]);
     let proxy = Proxy::start(&fleet.settings);
@@ -157,6 +157,9 @@ fn two_thousand_slow_clients_do_not_delay_others_or_the_proxy() {
     large_file_size(server);
     let before = proxy.settled_descriptors();
     let lasting = Duration::from_secs(scaled(6, 60));
+    // A health request waits in the listen backlog behind all bad clients that have no place. Only the
+    // optimised build of a long run accepts 2,000 of them in well under a second.
+    let crowd: u32 = scaled(500, 2_000);
     let quiet = traffic::round_trips(fleet.block.client(1), to, 2_000, || false);
     let (stop, connected) = (AtomicBool::new(false), AtomicU64::new(0));
     let ((times, busy), loud, most) = std::thread::scope(|scope| {
@@ -169,11 +172,11 @@ fn two_thousand_slow_clients_do_not_delay_others_or_the_proxy() {
                         4..9 => Behaviour::Dripping,
                         _ => Behaviour::NotReading,
                     },
-                    from: block.client(1_000 + thread * 500 + number),
+                    from: block.client(1_000 + thread * crowd / 4 + number),
                     stream: None,
                     steps: 0,
                 };
-                let mut clients: Vec<BadClient> = (0..500).map(bad_client).collect();
+                let mut clients: Vec<BadClient> = (0..crowd / 4).map(bad_client).collect();
                 while !stop.load(Ordering::Relaxed) {
                     for bad_client in &mut clients {
                         bad_client.step(server, connected);
@@ -209,7 +212,7 @@ fn two_thousand_slow_clients_do_not_delay_others_or_the_proxy() {
         percentile(&loud, 99),
     );
     assert!(
-        connected.load(Ordering::Relaxed) > 2_000,
+        connected.load(Ordering::Relaxed) > u64::from(crowd),
         "they connect again"
     );
     // One thread is reserved for the health.
