@@ -130,8 +130,14 @@ fn known_clients_keep_their_servers_while_an_upgraded_node_reads_many_entries() 
 }
 
 mod speed {
+    use std::time::Duration;
+
     use super::{KNOWN, wait_at_upgrades};
     use crate::support::cannot_run;
+
+    /// The longest pause before a peer's third attempt to reconnect. The pauses are random, so a table of any size
+    /// can make clients wait for one more attempt.
+    const ONE_MORE_ATTEMPT: Duration = Duration::from_millis(200);
 
     #[test]
     #[ignore = "a measurement; needs --release and root"]
@@ -141,7 +147,7 @@ mod speed {
         }
         let [few, many] = [KNOWN, 1_000_000].map(|count| wait_at_upgrades(count, 3));
         println!("known clients wait {few:?} with {KNOWN} entries, and {many:?} with a million");
-        assert!(many <= few * 2);
+        assert!(many <= few + ONE_MORE_ATTEMPT);
     }
 }
 
