@@ -109,7 +109,8 @@ fn deny_and_allow_are_named_in_their_service() {
         &format!("{ip} --port 5280"),
         &["refused", "deny has 127.0.0.0/8", "(3 times)", "advice"],
     );
-    assert!(!text.contains("5282"), "{text}");
+    // Without the space, this would also match a client's random port, such as `:52829`.
+    assert!(!text.contains(" 5282"), "{text}");
     let text = explains_key(
         &scene,
         &format!("{ip} --service x"),
