@@ -19,6 +19,9 @@ const BASE_BYTES: u64 = 130 << 20;
 /// Memory per entry, including the pages kept for a snapshot.
 const BYTES_PER_ENTRY: u64 = 500;
 
+/// The `raft_heartbeat` of the nodes that are upgraded.
+const HEARTBEAT: Duration = Duration::from_millis(50);
+
 fn entries(count: u32) -> Vec<(Ipv4Addr, u32)> {
     let known = (0..KNOWN).map(|key| (network::client(key), key % GROUPS));
     let others = (KNOWN..count).map(|key| (Ipv4Addr::from(0x1400_0000 + key), key % GROUPS));
@@ -130,14 +133,8 @@ fn known_clients_keep_their_servers_while_an_upgraded_node_reads_many_entries() 
 }
 
 mod speed {
-    use std::time::Duration;
-
-    use super::{KNOWN, wait_at_upgrades};
+    use super::{HEARTBEAT, KNOWN, wait_at_upgrades};
     use crate::support::cannot_run;
-
-    /// The longest pause before a peer's third attempt to reconnect. The pauses are random, so a table of any size
-    /// can make clients wait for one more attempt.
-    const ONE_MORE_ATTEMPT: Duration = Duration::from_millis(200);
 
     #[test]
     #[ignore = "a measurement; needs --release and root"]
@@ -147,7 +144,10 @@ mod speed {
         }
         let [few, many] = [KNOWN, 1_000_000].map(|count| wait_at_upgrades(count, 3));
         println!("known clients wait {few:?} with {KNOWN} entries, and {many:?} with a million");
-        assert!(many <= few + ONE_MORE_ATTEMPT);
+        // With a table of any size, clients may or may not wait for the new process's first lease. The leader
+        // grants it with the third heartbeat, and the node uses it before the fourth.
+        let first_lease = HEARTBEAT * 4;
+        assert!(many <= few + first_lease);
     }
 }
 
@@ -157,6 +157,7 @@ fn wait_at_upgrades(count: u32, rounds: usize) -> Duration {
     let config = ClusterConfig::new(&ALL, GROUPS)
         .with(|settings| settings.unset("no_quorum"))
         .set("no_quorum_after", 0.1)
+        .set("raft_heartbeat", HEARTBEAT.as_secs_f64())
         .set("connect_timeout", 20);
     let mut cluster = started_with_entries(config, count);
     let mut load = ClientLoad::new(KNOWN, &ALL);
