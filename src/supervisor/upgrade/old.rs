@@ -43,7 +43,7 @@ const LAST_ORDERS_TIMEOUT: Duration = Duration::from_secs(5);
 const LAST_ORDERS_POLL: Duration = Duration::from_millis(5);
 
 /// The earlier releases, each with the newest version of stick commands and snapshots that it reads.
-const STICK_FORMATS: [(&str, u16); 7] = [
+const STICK_FORMATS: [(&str, u16); 8] = [
     ("0.1.", 2),
     ("0.2.", 3),
     ("0.3.", 4),
@@ -51,6 +51,7 @@ const STICK_FORMATS: [(&str, u16); 7] = [
     ("0.5.", 5),
     ("0.6.", 5),
     ("0.7.", 5),
+    ("0.8.", 5),
 ];
 /// The version in `STICK_FORMATS` from which a release reads the table that a node saves by itself.
 const SAVE_FORMAT: u16 = 3;
