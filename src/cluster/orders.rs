@@ -36,11 +36,11 @@ impl OwnOrder {
             order: GroupOrder {
                 group: identity,
                 status: order.status,
-                lasting: order.kept,
+                kept: order.kept,
                 is_hold: order.is_hold,
             },
             configured: group.configured(),
-            is_enabled: group.status_override.get() == Some(Status::Up),
+            is_enabled: group.is_enabled(),
         }
     }
 
@@ -162,9 +162,9 @@ impl Orders {
     }
 
     /// Queues a `--keep` order for the Raft log, such as a saved order that an earlier process
-    /// could not send. If `lasting` is `None`, the group's drain or disable order ends.
-    pub fn give_saved(&mut self, group: u64, lasting: Option<Status>) {
-        self.queue_operator_order(GroupOrder::lasting(group, lasting), NO_GROUP);
+    /// could not send. If `kept` is `None`, the group's drain or disable order ends.
+    pub fn give_saved(&mut self, group: u64, kept: Option<Status>) {
+        self.queue_operator_order(GroupOrder::kept(group, kept), NO_GROUP);
     }
 
     /// Carries out `enable` for a group that is not in this node's configuration file. Returns
@@ -217,7 +217,7 @@ impl Orders {
                 .latest(group, logged)
                 .is_some_and(GroupOrder::keeps_out)
             {
-                self.replace(GroupOrder::lasting(group, None), logged);
+                self.replace(GroupOrder::kept(group, None), logged);
             }
         }
     }
@@ -284,16 +284,16 @@ impl Orders {
     /// one, the order is also queued for the log.
     pub fn of_removed(&mut self, group: u64, saved: Option<Status>) -> Option<Status> {
         if let Some(unsent) = self.unsent.get(&group) {
-            return unsent.order.lasting;
+            return unsent.order.kept;
         }
         let Some(followed) = self.followed.as_ref().filter(|_| self.log_keeps_removed) else {
             return saved;
         };
         if let Some(logged) = followed.get(&group) {
-            return logged.order.lasting;
+            return logged.order.kept;
         }
         if saved.is_some() {
-            self.derive(GroupOrder::lasting(group, saved), &BTreeMap::new());
+            self.derive(GroupOrder::kept(group, saved), &BTreeMap::new());
         }
         saved
     }
@@ -519,5 +519,19 @@ impl Orders {
         } else {
             groups.filter_map(follow).collect()
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_direct_order_has_the_fields_of_released_versions() {
+        let order = GroupOrder::kept(7, Some(Status::Draining));
+        assert_eq!(
+            serde_json::to_string(&DirectOrder { order, seen: 3 }).unwrap(),
+            r#"{"order":{"group":7,"status":"Draining","lasting":"Draining","is_hold":false},"seen":3}"#
+        );
     }
 }

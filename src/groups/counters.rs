@@ -15,7 +15,7 @@ use super::slots::Slots;
 use super::state::StateCell;
 use super::target::TargetState;
 use super::udp::LastTime;
-use super::{Group, SharedStatus, Status, StatusOverride, StickId};
+use super::{Group, SharedStatus, Status, StickId};
 use super::{ServiceLoad, TargetRange, Targets};
 use crate::config::{BackupRank, Balance, GroupId, ServiceId, TargetAddr};
 use crate::util::clock::Millis;
@@ -33,16 +33,6 @@ pub struct GroupCounters {
     outdated_sticks: AtomicU64,
     /// Enforces the group's `max_connections`, and queues the connections that exceed it.
     pub slots: Slots,
-    /// The status set by `tcpffee drain --keep` or `disable --keep`, or by a failed check with
-    /// `rise = "manual"`. It outlasts the group's removal.
-    pub lasting_order: StatusOverride,
-    /// The ordered status with which the group is built at a start or a reload.
-    pub(super) saved_status: StatusOverride,
-    /// See [`StandingOrder::commands`].
-    order_commands: AtomicU64,
-    /// Whether `lasting_order` was set by a failed health check with `rise = "manual"`, not by an
-    /// operator.
-    is_hold: StateCell,
     /// The group's id in the stick table. `None` means that the stick id equals the configured
     /// group id.
     pub(crate) stick_id: Option<StickId>,
@@ -116,10 +106,6 @@ impl GroupCounters {
             sticks: AtomicU64::new(0),
             outdated_sticks: AtomicU64::new(0),
             slots: Slots::default(),
-            lasting_order: StatusOverride::default(),
-            saved_status: StatusOverride::default(),
-            order_commands: AtomicU64::new(0),
-            is_hold: StateCell::default(),
             stick_id: None,
             cluster_status: SharedStatus::up(),
             fails_in_cluster: StateCell::default(),
@@ -181,32 +167,6 @@ impl GroupCounters {
             self.cluster_backup_rank.swap(rank.0, Ordering::Relaxed),
             rank.0,
         );
-    }
-
-    /// Returns whether the group has a hold: a failed check with `rise = "manual"` keeps it out
-    /// until `tcpffee enable`.
-    pub(crate) fn has_hold(&self) -> bool {
-        self.is_hold.get() != 0 && self.lasting_order.get().is_some()
-    }
-
-    pub(crate) fn set_lasting_order(&self, status: Option<Status>, is_hold: bool) {
-        self.is_hold.set(is_hold.into());
-        self.lasting_order.set(status);
-    }
-
-    /// Stores the group's order. A running group keeps its `status_override`.
-    pub(crate) fn set_order(&self, order: StandingOrder) {
-        self.set_lasting_order(order.kept, order.is_hold);
-        self.saved_status.set(order.status);
-        self.order_commands.store(order.commands, Ordering::Relaxed);
-    }
-
-    pub(crate) fn order_commands(&self) -> u64 {
-        self.order_commands.load(Ordering::Relaxed)
-    }
-
-    pub(crate) fn count_order_command(&self) {
-        self.order_commands.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Returns the group's load for `least-connections`: open connections plus connections that are
@@ -336,6 +296,8 @@ pub struct GroupRegistry {
     counters: Mutex<HashMap<StickId, Arc<GroupCounters>>>,
     /// The stick id of each group whose stick id differs from its configured id.
     renumbered: Mutex<HashMap<GroupId, StickId>>,
+    /// The saved drain or disable order with which each group is built at a start or a reload.
+    saved_orders: Mutex<HashMap<GroupId, StandingOrder>>,
     /// The state of each target, keyed by the group's configured id, its stick id, and the target's
     /// address.
     targets: Mutex<HashMap<(GroupId, StickId, TargetAddr), Arc<TargetState>>>,
@@ -359,6 +321,7 @@ impl GroupRegistry {
             workers,
             counters: Mutex::default(),
             renumbered: Mutex::default(),
+            saved_orders: Mutex::default(),
             targets: Mutex::default(),
             ranges: Mutex::default(),
             names: Mutex::default(),
@@ -426,6 +389,16 @@ impl GroupRegistry {
     pub(crate) fn set_stick_ids(&self, stick_ids: HashMap<GroupId, StickId>) {
         let mut renumbered = self.renumbered.locked();
         *renumbered = stick_ids;
+    }
+
+    pub(super) fn set_saved_orders(&self, orders: HashMap<GroupId, StandingOrder>) {
+        *self.saved_orders.locked() = orders;
+    }
+
+    /// Returns the order with which the group with this configured id is built.
+    pub(crate) fn saved_order(&self, id: GroupId) -> StandingOrder {
+        let orders = self.saved_orders.locked();
+        orders.get(&id).copied().unwrap_or_default()
     }
 
     /// Returns the counters of the group with this configured id, and creates them if needed.

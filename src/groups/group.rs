@@ -5,9 +5,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use super::standing_order::OrderCell;
+use super::state::StateCell;
 use super::{
-    FirstCheck, GroupCounters, HOLD_REASON, SharedStatus, StandingOrder, Status, StatusOverride,
-    StickId, Target, Targets, override_reason,
+    FirstCheck, GroupCounters, HOLD_REASON, SharedStatus, StandingOrder, Status, StickId, Target,
+    Targets, override_reason,
 };
 use crate::config::addresses::plain_name;
 use crate::config::{BackupRank, GroupId, GroupSettings, ServiceId, TargetAddr};
@@ -28,9 +30,11 @@ pub struct Group {
     pub counters: Arc<GroupCounters>,
     /// The status that the health checks give the group.
     pub health: Arc<SharedStatus>,
-    /// The status set by `tcpffee drain`, `disable` or `enable`, or by a failed check with
-    /// `rise = "manual"`. A reload clears only the status of `enable`.
-    pub status_override: Arc<StatusOverride>,
+    /// The group's drain or disable order. A reload builds a new cell from the saved order, so a
+    /// refused reload cannot change the running group.
+    order: Arc<OrderCell>,
+    /// Whether `tcpffee enable` overrides `drain` or `disabled` in the file. A reload ends that.
+    is_enabled: Arc<StateCell>,
     /// The group's id in the stick table. It stays the same when the group is renumbered.
     pub(crate) stick_id: StickId,
     /// The group's settings in this node's file. A cluster may override two of them, so use
@@ -54,7 +58,8 @@ impl Group {
         Group {
             id: config.id,
             stick_id: counters.stick_id.unwrap_or(StickId::same_as(config.id)),
-            status_override: Arc::new(counters.saved_status.get().into()),
+            order: Arc::default(),
+            is_enabled: Arc::default(),
             counters,
             health,
             settings: Arc::clone(config),
@@ -62,6 +67,20 @@ impl Group {
             configured: Status::configured_by(config),
             targets,
         }
+    }
+
+    /// Gives a newly built group its saved order.
+    pub(crate) fn with_order(self, order: StandingOrder) -> Group {
+        Group {
+            order: Arc::new(OrderCell::new(order)),
+            ..self
+        }
+    }
+
+    /// Makes this group and `before`, the same group in an earlier generation, share their orders.
+    pub(super) fn share_orders_of(&mut self, before: &Group) {
+        self.order = Arc::clone(&before.order);
+        self.is_enabled = Arc::clone(&before.is_enabled);
     }
 
     /// Returns the status in force: the most severe of [`Group::intended_status`], the health
@@ -94,20 +113,43 @@ impl Group {
         Some(since.max(self.counters.reached_at()))
     }
 
-    /// Returns the more severe of the configured status and `status_override` (such as an
-    /// operator's `tcpffee drain`). As an exception, `tcpffee enable` overrides the configuration.
+    /// Returns the more severe of the configured status and that of the group's order. As an
+    /// exception, `tcpffee enable` overrides the configuration.
     /// The current state of the health checks is ignored.
     pub fn intended_status(&self) -> Status {
         self.state().intended
     }
 
     pub(crate) fn order(&self) -> StandingOrder {
-        StandingOrder {
-            status: self.status_override.get().filter(|it| *it != Status::Up),
-            kept: self.counters.lasting_order.get(),
-            is_hold: self.counters.has_hold(),
-            commands: self.counters.order_commands(),
-        }
+        self.order.get()
+    }
+
+    pub(crate) fn set_order(&self, order: StandingOrder) {
+        self.order.set(order);
+    }
+
+    /// Returns whether `tcpffee enable` overrides `drain` or `disabled` in the file.
+    pub(crate) fn is_enabled(&self) -> bool {
+        self.is_enabled.get() != 0
+    }
+
+    pub(crate) fn set_enabled(&self, is_enabled: bool) {
+        self.is_enabled.set(is_enabled.into());
+    }
+
+    /// Returns the status of the group's order, or Up while `tcpffee enable` overrides the file.
+    pub(crate) fn ordered_status(&self) -> Option<Status> {
+        let enabled = self.is_enabled().then_some(Status::Up);
+        self.order().status.or(enabled)
+    }
+
+    /// Sets the result of [`Group::ordered_status`]. The rest of the group's order stays.
+    pub(crate) fn set_ordered_status(&self, ordered: Option<Status>) {
+        self.set_order(StandingOrder {
+            status: ordered.filter(|it| *it != Status::Up),
+            ..self.order()
+        });
+        self.set_enabled(ordered == Some(Status::Up));
     }
 
     /// Returns the group's weight for new clients: the weight that the cluster has agreed on, or
@@ -169,7 +211,7 @@ impl Group {
     /// Returns the reasons for the group's status as text, which is empty while the group is Up.
     pub fn reason(&self) -> String {
         let (health, health_reason) = self.health.with_reason();
-        let ordered = self.status_override.get();
+        let ordered = self.ordered_status();
         let (cluster, cluster_reason) = self.counters.cluster_status.with_reason();
         let status = self.intended_status().max(health).max(cluster);
         if status == Status::Up {
@@ -185,8 +227,7 @@ impl Group {
         if ordered == Some(status) && self.state().is_held {
             reasons.push(HOLD_REASON);
         } else if ordered == Some(status) {
-            let is_lasting = self.counters.lasting_order.get() == ordered;
-            reasons.push(override_reason(status, is_lasting));
+            reasons.push(override_reason(status, self.order().kept == ordered));
         }
         if health == status {
             reasons.push(&*health_reason);

@@ -67,7 +67,7 @@ impl Group {
         }
         HandedGroup {
             stick_id: self.stick_id,
-            order: self.status_override.get(),
+            order: self.ordered_status(),
             health: status(&self.health),
             first_check: self.health.first_check(),
             cluster: status(&self.counters.cluster_status),
@@ -81,7 +81,7 @@ impl Group {
 
     fn take_over(&self, handed: &HandedGroup) {
         let counters = &self.counters;
-        self.status_override.set(handed.order);
+        self.set_ordered_status(handed.order);
         self.health.set(handed.health.0, &handed.health.1);
         self.health.set_first_check(handed.first_check);
         counters

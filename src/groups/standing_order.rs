@@ -1,8 +1,10 @@
-//! A group's drain or disable order, and its form in the file `<stick table>.groups`.
+//! A group's drain or disable order, and its forms in a running group and in the file
+//! `<stick table>.groups`.
 
 use serde::{Deserialize, Serialize};
 
 use super::Status;
+use super::state::StateCell;
 
 /// A group's drain or disable order. It lasts through reloads and restarts, until `tcpffee enable`.
 /// A *plain* order, one given without `--keep`, also ends when the group is removed.
@@ -53,6 +55,47 @@ impl StandingOrder {
 
     pub fn is_plain(self) -> bool {
         self.status.is_some() && self.status != self.kept
+    }
+
+    /// Returns whether a hold keeps the group out, and no more severe order of an operator.
+    pub fn is_held(self) -> bool {
+        self.is_hold && self.status == self.kept
+    }
+
+    /// Packs the order into one number: two bits for each status, one for the hold, and the rest
+    /// for the count of commands. A hold without a kept status has ended, and is left out.
+    fn to_bits(self) -> u64 {
+        let bits = |status: Option<Status>| status.unwrap_or(Status::Up) as u64;
+        let is_hold = u64::from(self.is_hold && self.kept.is_some());
+        bits(self.status) | bits(self.kept) << 2 | is_hold << 4 | self.commands << 5
+    }
+
+    fn from_bits(bits: u64) -> StandingOrder {
+        let status = |bits: u64| Some(Status::from_number(bits & 3)).filter(|it| *it != Status::Up);
+        StandingOrder {
+            status: status(bits),
+            kept: status(bits >> 2),
+            is_hold: bits >> 4 & 1 == 1,
+            commands: bits >> 5,
+        }
+    }
+}
+
+/// The [`StandingOrder`] of a running group. Workers read it for each connection, without a lock.
+#[derive(Debug, Default)]
+pub(super) struct OrderCell(StateCell);
+
+impl OrderCell {
+    pub fn new(order: StandingOrder) -> OrderCell {
+        OrderCell(StateCell::new(order.to_bits()))
+    }
+
+    pub fn get(&self) -> StandingOrder {
+        StandingOrder::from_bits(self.0.get())
+    }
+
+    pub fn set(&self, order: StandingOrder) {
+        self.0.set(order.to_bits());
     }
 }
 
@@ -150,6 +193,7 @@ mod tests {
             let stored = serde_json::to_value(order).unwrap();
             assert_eq!(stored["order"].as_str(), field);
             assert_eq!(StandingOrder::deserialize(stored).unwrap(), order);
+            assert_eq!(OrderCell::new(order).get(), order);
             assert_eq!(order.after_removal().status, after_removal);
         }
     }

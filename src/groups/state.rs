@@ -50,13 +50,13 @@ impl Group {
     /// Derives the group's current state, without taking a lock.
     pub(crate) fn state(&self) -> GroupState {
         let counters = &self.counters;
-        let (order, checked) = (self.status_override.get(), self.health.status());
-        let intended = match order {
-            Some(Status::Up) => Status::Up, // `tcpffee enable` overrides the configuration
+        let (order, checked) = (self.order(), self.health.status());
+        let intended = match order.status {
             Some(ordered) => self.configured.max(ordered),
+            None if self.is_enabled() => Status::Up,
             None => self.configured,
         };
-        let is_held = counters.has_hold() && order == counters.lasting_order.get();
+        let is_held = order.is_held();
         let without_hold = if is_held { self.configured } else { intended };
         let fails_checks = checked != Status::Up;
         GroupState {

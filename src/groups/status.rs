@@ -44,7 +44,7 @@ impl Status {
         self != Status::Disabled
     }
 
-    fn from_number(number: u64) -> Status {
+    pub(super) fn from_number(number: u64) -> Status {
         match number {
             0 => Status::Up,
             1 => Status::Draining,
@@ -234,40 +234,14 @@ impl SharedStatus {
     }
 }
 
-/// The status, if any, that `tcpffee drain`, `disable` or `enable`, or a failed check with
-/// `rise = "manual"`, has set for a group. Draining and Disabled apply unless the configured status
-/// is more severe. Up overrides the configured status.
-#[derive(Debug, Default)]
-pub struct StatusOverride(StateCell);
-
-impl StatusOverride {
-    /// Returns the overriding status, or `None` if there is no override.
-    pub fn get(&self) -> Option<Status> {
-        self.0.get().checked_sub(1).map(Status::from_number)
-    }
-
-    /// Sets the overriding status. `None` removes the override.
-    pub fn set(&self, status: Option<Status>) {
-        self.0.set(status.map_or(0, |status| status as u64 + 1));
-    }
-}
-
-impl From<Option<Status>> for StatusOverride {
-    fn from(status: Option<Status>) -> StatusOverride {
-        let new = StatusOverride::default();
-        new.set(status);
-        new
-    }
-}
-
 /// The reason shown for a group that a check with `rise = "manual"` keeps out.
 pub(crate) const HOLD_REASON: &str =
     "stays out until tcpffee enable, as a health check with rise = \"manual\" has failed";
 
 /// Returns the reason shown for a status that an operator has set with `tcpffee drain`, `disable`
-/// or `enable`. `is_lasting` is true if the command had `--keep`.
-pub fn override_reason(status: Status, is_lasting: bool) -> &'static str {
-    match (status, is_lasting) {
+/// or `enable`. `is_kept` is true if the command had `--keep`.
+pub fn override_reason(status: Status, is_kept: bool) -> &'static str {
+    match (status, is_kept) {
         (Status::Up, _) => "enabled by an operator (tcpffee enable)",
         (Status::Draining, false) => "drained by an operator (tcpffee drain)",
         (Status::Draining, true) => "drained by an operator (tcpffee drain --keep)",

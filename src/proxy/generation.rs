@@ -86,6 +86,7 @@ impl Generation {
                 registry.of_configured(group.id),
                 health(group.id),
             )
+            .with_order(registry.saved_order(group.id))
         };
         let service = |it: &Arc<ServiceSettings>| {
             Arc::new(Service::new(

@@ -23,7 +23,7 @@ pub struct Operator {
 /// The operator's record of the last drain, disable or enable order for one server.
 #[derive(Clone, Copy, Debug, Default)]
 struct Order {
-    lasting: Option<Status>,
+    kept: Option<Status>,
     /// The status of an order without `--keep`, if the group has no kept order.
     plain: Option<Status>,
     /// Whether a node has lacked the group since `plain` was given, so that it may have ended.
@@ -37,7 +37,7 @@ struct Order {
 impl Order {
     /// Returns the status that the group's order must still have.
     fn certain(self) -> Option<Status> {
-        self.lasting.or(self.plain.filter(|_| !self.may_have_ended))
+        self.kept.or(self.plain.filter(|_| !self.may_have_ended))
     }
 }
 
@@ -65,7 +65,7 @@ impl Operator {
         up.any(|it| {
             self.orders
                 .get(&it.server)
-                .is_none_or(|it| it.lasting.or(it.plain).is_none())
+                .is_none_or(|it| it.kept.or(it.plain).is_none())
         })
     }
 }
@@ -173,7 +173,7 @@ impl World {
         let result = self.order(host, server, status, keep);
         if let Err(error) = result
             && status == Status::Up
-            && last.lasting.is_some()
+            && last.kept.is_some()
             && self.is_current(host)
         {
             self.history.fail(
@@ -202,9 +202,9 @@ impl World {
         result?;
         let order = self.operator.orders.entry(server).or_default();
         let ordered = Some(status).filter(|it| *it != Status::Up);
-        let is_kept = keep || order.lasting.is_some();
+        let is_kept = keep || order.kept.is_some();
         *order = Order {
-            lasting: ordered.filter(|_| is_kept),
+            kept: ordered.filter(|_| is_kept),
             plain: ordered.filter(|_| !is_kept),
             may_have_ended: false,
             unsent_on: Some(host),
@@ -315,20 +315,12 @@ impl World {
             let is_left = |it: &Status| {
                 self.hosts[0].with_group(server, |group| group.order().status) == Some(Some(*it))
             };
-            let (lasting, ordered) = (
-                order.lasting,
-                order.certain().or(order.plain.filter(is_left)),
-            );
+            let (kept, ordered) = (order.kept, order.certain().or(order.plain.filter(is_left)));
             let first = self.hosts[0].with_group(server, |it| it.stick_id);
             let state = |group: &Group| {
                 let expected = group.configured().max(ordered.unwrap_or(Status::Up));
-                let found = (
-                    Some(group.stick_id),
-                    group.counters.lasting_order.get(),
-                    group.status(),
-                );
-                (found != (first, lasting, expected))
-                    .then(|| format!("{found:?}: {}", group.reason()))
+                let found = (Some(group.stick_id), group.order().kept, group.status());
+                (found != (first, kept, expected)).then(|| format!("{found:?}: {}", group.reason()))
             };
             for (number, host) in self
                 .hosts

@@ -151,7 +151,7 @@ fn enable_for_a_removed_group_outlasts_the_restart_of_a_node_that_is_alone() {
 }
 
 #[test]
-fn a_later_server_at_a_discovered_address_has_only_a_lasting_order() {
+fn a_later_server_at_a_discovered_address_has_only_a_kept_order() {
     let [first, second] = Server::DISCOVERED;
     for (keep, is_enabled, expected) in [
         (true, false, Draining),

@@ -66,7 +66,7 @@ impl Statistics {
             });
         };
         let seen = *begun.orders.get_or_insert_with(|| SeenOrders {
-            commands: group.counters.order_commands(),
+            commands: group.order().commands,
             log_index: cluster.map_or(0, |it| it.node.replica().applied().0),
         });
         let checks = self.sources.health.awaited_checks(group, begun.at);
@@ -115,7 +115,7 @@ impl Statistics {
                 it.by != own && it.at.0 > seen.log_index && it.order.is_drain_or_disable()
             })
         });
-        is_logged || group.counters.order_commands() > seen.commands
+        is_logged || group.order().commands > seen.commands
     }
 }
 

@@ -344,7 +344,7 @@ fn fate_of_client(
 
 /// Returns a warning if `enable` overrides the group's configuration, because a reload ends that.
 fn ending_order(group: &Group) -> Option<String> {
-    let status = group.status_override.get().filter(|&it| it == Status::Up)?;
+    let status = group.is_enabled().then_some(Status::Up)?;
     Some(format!(
         "{} would no longer be {}",
         group.title(),

@@ -116,8 +116,8 @@ impl GroupManager {
                     );
                 }
             }
-            for (group, lasting) in unsent {
-                orders.give_saved(group, lasting);
+            for (group, kept) in unsent {
+                orders.give_saved(group, kept);
             }
         }
         // At an upgrade, the old process may hand over orders that are not on disk.
@@ -363,14 +363,14 @@ impl GroupManager {
         let Some(group) = generation.groups.get(id) else {
             return;
         };
-        if status == Status::Up || group.counters.lasting_order.get() >= Some(status) {
+        if status == Status::Up || group.order().kept >= Some(status) {
             return;
         }
         let order = group.order().after_hold(status);
         self.saved.set_orders(&BTreeMap::from([(id, order)]));
         batch(|| {
-            group.counters.set_order(order);
-            group.status_override.set(order.status);
+            group.set_order(order);
+            group.set_enabled(false);
             process.report_change(id, HOLD_REASON, Level::Warn);
         });
         self.send_order(&generation, group, orders.as_deref_mut(), false);

@@ -1,7 +1,7 @@
 //! Carries out the commands that set a group's status: `tcpffee drain`, `disable` and `enable`.
 //!
 //! The ordered status is stored beside the configured status
-//! ([`StatusOverride`](crate::groups::StatusOverride)). It acts like a status from a health check:
+//! ([`StandingOrder`]). It acts like a status from a health check:
 //! the change is logged, and `on_disabled` and `drain_timeout` apply. A drain or disable order is
 //! stored in [`SavedGroups`], and lasts until `enable`. An `enable` overrides the configuration
 //! until the next successful reload.
@@ -115,17 +115,12 @@ pub fn give(
 
 /// Applies the command that orders `status` to a running group, whose order becomes `after`.
 fn apply(process: &dyn Process, group: &Group, status: Status, after: StandingOrder) -> Given {
-    // Store an override for `enable` only if the configuration drains or disables the group.
-    // Otherwise just clear the override.
-    let ordered = match status {
-        Status::Up if group.configured() == Status::Up => None,
-        status => Some(status),
-    };
+    let is_enabled = status == Status::Up && group.configured() != Status::Up;
     let (status_before, before) = (group.status(), group.order());
-    let is_new = group.status_override.get() != ordered;
-    group.counters.set_order(after);
+    let is_new = (before.status, group.is_enabled()) != (after.status, is_enabled);
+    group.set_order(after);
+    group.set_enabled(is_enabled);
     if is_new {
-        group.status_override.set(ordered);
         let reason = override_reason(status, after.kept.is_some());
         process.report_change(group.id, reason, Level::Info);
     }
@@ -226,7 +221,7 @@ fn warn_unserved(generation: &Generation) -> Option<String> {
 /// order lasts, or `None` if it has none.
 fn duration(group: &Group) -> Option<String> {
     let id = group.settings.handle();
-    Some(match group.status_override.get()? {
+    Some(match group.ordered_status()? {
         Status::Up => "this applies until the next reload or restart; to make it permanent, \
                        remove `drain` and `disabled` from the configuration"
             .to_owned(),
@@ -248,7 +243,7 @@ pub struct PreviousOrder {
 /// after a reload.
 pub fn present_orders(groups: &Groups) -> Vec<PreviousOrder> {
     let orders = groups.iter().filter_map(|group| {
-        let status = group.status_override.get()?;
+        let status = group.ordered_status()?;
         Some(PreviousOrder {
             id: group.id,
             title: group.title(),
@@ -263,8 +258,8 @@ pub fn present_orders(groups: &Groups) -> Vec<PreviousOrder> {
 /// unchanged file, which builds no new groups.
 pub fn end_enables(process: &dyn Process) {
     for group in process.generation().groups.iter() {
-        if group.status_override.get() == Some(Status::Up) {
-            group.status_override.set(None);
+        if group.is_enabled() {
+            group.set_enabled(false);
             let reason = format!("no longer {}: a reload", override_reason(Status::Up, false));
             process.report_change(group.id, &reason, Level::Info);
         }

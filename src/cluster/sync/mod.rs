@@ -25,7 +25,9 @@ use super::orders::OwnOrder;
 use super::stick_ids::OwnLabels;
 use crate::config::{GroupId, KeyType};
 use crate::groups::state::request_review;
-use crate::groups::{Group, GroupRegistry, HOLD_REASON, Status, StickId, override_reason};
+use crate::groups::{
+    Group, GroupRegistry, HOLD_REASON, StandingOrder, Status, StickId, override_reason,
+};
 use crate::health::TableFacts;
 use crate::health::votes::SharedVotes;
 use crate::proxy::generation::Generation;
@@ -269,12 +271,8 @@ impl Synchronizer {
                 .identified_groups()
                 .map(|(it, identity)| OwnOrder::of(it, identity));
             for (new, ordered) in orders.follow_direct(groups) {
-                if let Some(group) = generation.groups.by_stick_id(new.stick_id)
-                    && new.order.is_drain_or_disable()
-                {
-                    group.counters.count_order_command();
-                }
-                changes.extend(set_order(&generation, new, ordered));
+                let is_command = new.order.is_drain_or_disable();
+                changes.extend(set_order(&generation, new, ordered, is_command));
                 link.wake_supervisor();
             }
         }
@@ -298,7 +296,7 @@ impl Synchronizer {
                 .collect();
             let steps = orders.decide(&groups, log, own.node);
             for (new, ordered) in steps.changes {
-                changes.extend(set_order(&generation, new, ordered));
+                changes.extend(set_order(&generation, new, ordered, false));
             }
             if may_send {
                 self.orders.send(node, steps.ops);
@@ -406,23 +404,27 @@ impl Synchronizer {
 }
 
 /// Applies a drain, disable or enable order from the Raft log to one of this node's groups.
-/// `ordered` is the status that the log prescribes, or `None` if the order has ended. Returns the
-/// entry for [`Changes`], or `None` if the group does not exist.
+/// `ordered` is the status that the log prescribes, or `None` if the order has ended. With
+/// `is_command`, the order counts in [`StandingOrder::commands`]. Returns the entry for [`Changes`], or
+/// `None` if the group does not exist.
 fn set_order(
     generation: &Generation,
     new: OwnOrder,
     ordered: Option<Status>,
+    is_command: bool,
 ) -> Option<(GroupId, String, Level)> {
     let group = generation.groups.by_stick_id(new.stick_id)?;
-    group
-        .counters
-        .set_lasting_order(new.order.lasting, new.order.is_hold);
-    let enabled = new.is_enabled.then_some(Status::Up);
-    group.status_override.set(new.order.status.or(enabled));
+    group.set_order(StandingOrder {
+        status: new.order.status,
+        kept: new.order.kept,
+        is_hold: new.order.is_hold,
+        commands: group.order().commands + u64::from(is_command),
+    });
+    group.set_enabled(new.is_enabled);
     let reason = match ordered {
         None => "the order has ended on another node",
         Some(_) if group.state().is_held => HOLD_REASON,
-        Some(status) => override_reason(status, new.order.lasting == Some(status)),
+        Some(status) => override_reason(status, new.order.kept == Some(status)),
     };
     Some((group.id, reason.to_owned(), Level::Info))
 }

@@ -49,7 +49,7 @@ fn member_config(generation: &Generation, is_voted_out: impl Fn(&Group) -> bool)
         identity: Some(identity),
         status: if is_voted_out(group) {
             Status::Disabled
-        } else if group.status_override.get() != Some(Status::Up) {
+        } else if !group.is_enabled() {
             group.configured()
         } else {
             group.intended_status()

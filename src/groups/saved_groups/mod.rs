@@ -556,10 +556,8 @@ fn register(groups: &[SavedGroup], config: &ProcessSettings, registry: &GroupReg
     } else {
         stick_ids(groups, SavedGroup::cluster_id)
     });
-    for group in groups.iter().filter(|group| !group.is_gone) {
-        let counters = registry.of_configured(GroupId(group.number));
-        counters.set_order(group.order);
-    }
+    let in_force = groups.iter().filter(|group| !group.is_gone);
+    registry.set_saved_orders(in_force.map(|it| (GroupId(it.number), it.order)).collect());
 }
 
 impl SavedGroup {

@@ -6,7 +6,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::config::valid;
-use crate::groups::{GroupRegistry, SharedStatus};
+use crate::groups::{GroupRegistry, SharedStatus, StandingOrder};
 use crate::proxy::generation::Generation;
 
 thread_local! {
@@ -26,9 +26,13 @@ fn write(group: &Group, (input, status, flag): (u8, Status, bool)) {
     let counters = &group.counters;
     match input {
         0 => group.health.set(status, ""),
-        1 => group.status_override.set(flag.then_some(status)),
+        1 => group.set_ordered_status(flag.then_some(status)),
         2 => counters.cluster_status.set(status, ""),
-        3 => counters.set_lasting_order(Some(status).filter(|it| *it != Status::Up), flag),
+        3 => group.set_order(StandingOrder {
+            kept: Some(status).filter(|it| *it != Status::Up),
+            is_hold: flag,
+            ..group.order()
+        }),
         _ => counters.set_fails_in_cluster(flag),
     }
 }

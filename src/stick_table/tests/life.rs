@@ -430,8 +430,7 @@ fn only_a_failing_check_lets_a_known_client_change_its_group() {
             groups
                 .by_stick_id(StickId(1))
                 .unwrap()
-                .status_override
-                .set(Some(status))
+                .set_ordered_status(Some(status))
         }
     };
     let check = |groups: &Groups| {

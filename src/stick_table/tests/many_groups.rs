@@ -44,12 +44,12 @@ fn change(file: &File, id: u32, what: u8, second: u64) {
     let group = file.group(id);
     match what {
         0 => group.health.set(Status::Draining, "a test"),
-        1 => group.status_override.set(Some(Status::Disabled)),
+        1 => group.set_ordered_status(Some(Status::Disabled)),
         2 => group.health.set_first_check(FirstCheck::Failed),
         3 => file.fail(id, PORT, Errno::TIMEDOUT, second),
         4 => group.counters.set_cluster_weight(1 + id % 5, false),
         5..=7 => group.health.set(Status::Up, ""),
-        8..=10 => group.status_override.set(None),
+        8..=10 => group.set_ordered_status(None),
         11..=13 => group.health.set_first_check(FirstCheck::Passed),
         14..=17 => group.counters.remove_sticks(group.counters.sticks()),
         _ => group

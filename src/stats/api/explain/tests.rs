@@ -309,12 +309,10 @@ impl<'a> Rig<'a> {
         match change {
             Change::Verdict(status) => group.health.set(status, "checked"),
             Change::FirstCheck(first) => group.health.set_first_check(first),
-            Change::Order(status) => group.status_override.set(Some(status)),
+            Change::Order(status) => group.set_ordered_status(Some(status)),
             Change::Hold => {
-                group
-                    .counters
-                    .set_lasting_order(Some(Status::Draining), true);
-                group.status_override.set(Some(Status::Draining));
+                group.set_ordered_status(None);
+                group.set_order(group.order().after_hold(Status::Draining));
             }
             Change::ConnectTimedOut => {
                 // Date the failure ahead, so that its pause cannot end between forecast and

@@ -230,12 +230,12 @@ fn claims() -> impl Strategy<Value = Claim> {
 
 fn orders() -> impl Strategy<Value = GroupOrder> {
     let maybe = || prop::option::of(statuses());
-    (numbers(), maybe(), maybe(), any::<bool>()).prop_map(|(group, status, lasting, is_hold)| {
+    (numbers(), maybe(), maybe(), any::<bool>()).prop_map(|(group, status, kept, is_hold)| {
         GroupOrder {
             is_hold,
             group,
             status,
-            lasting,
+            kept,
         }
     })
 }

@@ -231,7 +231,7 @@ impl<'a> Generator<'a> {
                 let order = GroupOrder {
                     group: self.group().0.into(),
                     status: self.maybe(Self::status),
-                    lasting: self.maybe(Self::status),
+                    kept: self.maybe(Self::status),
                     is_hold: self.source.byte() >= 192,
                 };
                 match self.source.byte() {

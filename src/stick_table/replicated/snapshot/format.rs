@@ -193,7 +193,7 @@ layouts! { Compact:
         disabled_at, draining_since: Maybe<Self>, drains: List<Self, MAX_DRAINS>
     };
     struct Drain { from, to, ended_at };
-    struct GroupOrder { group: Fixed, status: Maybe<Self>, lasting: Maybe<Self>; is_hold = false };
+    struct GroupOrder { group: Fixed, status: Maybe<Self>, kept: Maybe<Self>; is_hold = false };
     struct LoggedOrder { order, by, at };
     struct Logged<Label> { value, at };
     struct Logged<IpAddr> { value, at };

@@ -68,12 +68,12 @@ pub(in super::super) struct Unusable {
 
 /// The origin and duration of an order that drains or disables a group: from a health check with
 /// `rise = "manual"` (`Hold`), from an operator without `--keep` (`Plain`), or from an
-/// operator with `--keep` (`Lasting`).
+/// operator with `--keep` (`Kept`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum OrderKind {
     Hold,
     Plain,
-    Lasting,
+    Kept,
 }
 
 impl OrderKind {
@@ -83,7 +83,7 @@ impl OrderKind {
         } else if order.is_hold {
             OrderKind::Hold
         } else {
-            OrderKind::Lasting
+            OrderKind::Kept
         }
     }
 }
@@ -434,7 +434,7 @@ impl Agreement {
                 _ if checks == status => by_checks.map_or_else(String::new, |v| v.reason.clone()),
                 _ if by_order == status && kind == OrderKind::Hold => HOLD_REASON.to_owned(),
                 _ if by_order == status => {
-                    override_reason(status, kind == OrderKind::Lasting).to_owned()
+                    override_reason(status, kind == OrderKind::Kept).to_owned()
                 }
                 _ if by_members == status => format!("{status} on {}", format_nodes(&by)),
                 _ => format!("missing from the file of {}", format_nodes(&lacking)),

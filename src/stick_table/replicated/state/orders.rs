@@ -173,7 +173,7 @@ impl Agreement {
             let is_replaced =
                 stated.group(id).is_some_and(|it| it.identity.is_some()) && !in_use.contains(&old);
             if let Some(&logged) = self.orders.get(&old).filter(|_| is_replaced) {
-                let order = GroupOrder::lasting(old, None);
+                let order = GroupOrder::kept(old, None);
                 changes.push(LoggedOrder {
                     order,
                     at,

@@ -126,7 +126,7 @@ fn enable_overrides_what_a_dead_node_has_stated() {
         is_hold: false,
         group: 77,
         status: Some(Status::Up),
-        lasting: None,
+        kept: None,
     };
     let number = StickId(1);
     log.op(A, Op::Order { order, number });
