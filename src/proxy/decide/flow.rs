@@ -167,6 +167,11 @@ impl Exchange {
         self.answered.map(|(_, last)| last)
     }
 
+    /// Returns the time of the first datagram that the client has sent since the last answer.
+    pub fn waits_since(&self) -> Option<Millis> {
+        self.wait.map(|wait| wait.first)
+    }
+
     pub fn has_sent(&self) -> bool {
         self.datagrams > 0
     }

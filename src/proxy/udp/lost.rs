@@ -1,13 +1,15 @@
 //! Starts sessions that continue those which another process has lost.
 
 use std::collections::{HashMap, HashSet};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::Listeners;
 use super::room::make_room;
-use crate::proxy::lasting::Record;
+use crate::net::bind_source::usual_source;
+use crate::proxy::generation::ServiceView;
+use crate::proxy::lasting::{Ends, Record};
 use crate::proxy::session::{AnySession, Reopened, Session};
 use crate::proxy::worker::{Context, Sessions};
 use crate::proxy::{End, View};
@@ -84,6 +86,7 @@ pub(in crate::proxy) fn continue_sessions(
     for port in listeners.ports() {
         ports.entry(port.address.port()).or_default().push(port);
     }
+    let mut usual_sources = HashMap::new();
     let mut continue_one = |record: &Record| {
         let (client, local) = (record.client.peer, record.client.local);
         let covering = ports
@@ -103,6 +106,7 @@ pub(in crate::proxy) fn continue_sessions(
         std::iter::once(config.udp_timeout)
             .chain(of_groups)
             .find(|&timeout| age < timeout)?;
+        has_configured_source(record, &view, &mut usual_sources).then_some(())?;
         let lost = Reopened::of(record)?;
         // Replace a session that the client has only just begun, from a port that its server does not know.
         if let Some(id) = cx.udp_table.find(lost.flow) {
@@ -123,4 +127,32 @@ pub(in crate::proxy) fn continue_sessions(
         sessions.step_udp(cx, id, |it, cx| it.continue_lost(cx, lost))
     };
     lost.iter().filter_map(&mut continue_one).count() as u64
+}
+
+/// Returns whether a new session could get the source address of a lost one. A restart may have changed
+/// `bind_source` or `transparent`. `usual_sources` caches the kernel's choice for each server.
+fn has_configured_source(
+    record: &Record,
+    view: &ServiceView,
+    usual_sources: &mut HashMap<SocketAddr, Option<IpAddr>>,
+) -> bool {
+    let Some(Ends { local, peer }) = record.server else {
+        return false;
+    };
+    let mut groups = view.groups.of_service(view.service.config.id);
+    if !groups.any(|it| it.settings.transparent == record.is_transparent) {
+        return false;
+    }
+    if record.is_transparent || view.config.movable_addresses.contains(&local.ip()) {
+        return true;
+    }
+    match view.service.sources.towards(peer) {
+        [] => {
+            *usual_sources
+                .entry(peer)
+                .or_insert_with(|| usual_source(peer))
+                == Some(local.ip())
+        }
+        sources => sources.contains(&local.ip()),
+    }
 }

@@ -104,7 +104,10 @@ impl Session<Udp> {
         };
         let server = &mut self.transport.server;
         if server.header == Header::Next {
-            (server.header, server.may_lack_header) = (Header::None, false);
+            // A server that remembers the session would take a second header for data. But the
+            // server may have restarted too, so only its answer confirms the session.
+            (server.header, server.may_lack_header) = (Header::None, true);
+            return Ok(true);
         }
         if !was_answered {
             return Ok(true);

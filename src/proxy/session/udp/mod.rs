@@ -112,9 +112,10 @@ struct Server {
     exchange: Exchange,
     phase: Phase,
     header: Header,
-    /// Whether the server may have missed the session's only PROXY protocol header, because the
-    /// server was refusing other sessions when the header was sent. If no answer arrives, the
-    /// session starts again with a new socket and header once the refusals have stopped.
+    /// Whether the server may lack the session's only PROXY protocol header: the server was
+    /// refusing other sessions when the header was sent, or the session continues a lost one. If
+    /// a datagram gets no answer, the session starts again with a new socket and header, once any
+    /// refusals have stopped.
     may_lack_header: bool,
     /// Until this time, a one-way session keeps copies of its sent datagrams, so that refused ones
     /// can go to another server.
