@@ -16,7 +16,8 @@ pub fn connections(state: &StateDir, filter: &ConnectionsFilter, json: bool) -> 
     let columns = [left("CLIENT"), left("KEY"), right("PORT"), left("GROUP")];
     let columns = columns
         .into_iter()
-        .chain(["AGE", "IDLE", "IN", "OUT"].map(right));
+        .chain(["AGE", "IDLE", "IN", "OUT"].map(right))
+        .chain([left("NOTE")]);
     let list = List {
         command: &|after| Command::Connections {
             filter: filter.clone(),
@@ -32,6 +33,7 @@ pub fn connections(state: &StateDir, filter: &ConnectionsFilter, json: bool) -> 
 }
 
 fn row(connection: &Connection) -> Vec<String> {
+    let note = connection.client_gone.then_some("client gone");
     vec![
         escaped(&connection.client),
         escaped(&connection.key),
@@ -41,6 +43,7 @@ fn row(connection: &Connection) -> Vec<String> {
         duration(connection.idle_seconds),
         bytes(connection.bytes_in as f64),
         bytes(connection.bytes_out as f64),
+        note.unwrap_or_default().to_owned(),
     ]
 }
 

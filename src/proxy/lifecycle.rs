@@ -26,7 +26,6 @@ use crate::util::clock::Clock;
 use crate::util::event_log::EventLog;
 use crate::util::watched_loops::WatchedLoops;
 
-use super::End;
 use super::counters::{Cells, View, WorkerCounters};
 use super::generation::{Generation, HealthOf, Lookup};
 use super::handover::InheritedListeners;
@@ -518,11 +517,11 @@ impl Proxy {
         self.set_udp_ports(Vec::new());
     }
 
-    /// Resets all connections with the reason `end`, during shutdown. From then on, connections
+    /// Closes all sessions at the end of a stop. From then on, connections
     /// that are queued at a group's `max_connections` no longer start to connect.
-    pub fn cut_all(&self, end: End) {
+    pub fn cut_all(&self) {
         self.shared.is_resetting_all.store(true, Ordering::SeqCst);
-        self.assign_to_all(|| WorkerTask::ResetAll(end));
+        self.assign_to_all(|| WorkerTask::ResetAll);
     }
 
     /// Resets the connections to local addresses that this host no longer has, such as a virtual

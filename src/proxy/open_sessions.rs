@@ -65,6 +65,8 @@ pub(crate) struct OpenSession {
     pub idle: Duration,
     /// The number of bytes sent to the target, and the number sent to the client.
     pub bytes: (u64, u64),
+    /// Whether the client's connection no longer exists.
+    pub is_client_gone: bool,
     /// Whether the client has closed its side after waiting in vain for the server's first byte.
     pub is_given_up: bool,
 }

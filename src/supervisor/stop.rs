@@ -60,7 +60,7 @@ impl Supervisor {
         let cut_before = self.proxy.view().ended(End::Shutdown);
         if !all_ended {
             progress.step("stopping: cutting connections");
-            self.proxy.cut_all(End::Shutdown);
+            self.proxy.cut_all();
             wait_until(CUT_TIMEOUT, || self.proxy.connections() == 0);
         }
         let cut = self.proxy.view().ended(End::Shutdown) - cut_before;

@@ -47,7 +47,7 @@ fn each_connection_is_listed_with_its_key_group_times_and_bytes() {
     let expected = json!({
         "client": tcp.local_addr().unwrap(), "key": ip, "protocol": "tcp", "port": 5280, "service": null,
         "group": 0, "group_name": "a", "target": format!("{}:5280", scene.block.backend(0)),
-        "bytes_in": 7, "bytes_out": 9,
+        "bytes_in": 7, "bytes_out": 9, "client_gone": false,
     });
     assert_eq!(found, expected);
     let session = listed(&scene, "--group b");

@@ -1,4 +1,4 @@
-//! A client that resets before its server is connected is still forwarded, if it has sent data.
+//! A client that resets right after its message is still forwarded, although its server is not connected yet.
 
 use std::io::Write;
 

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use socket2::Socket;
 
+use super::{CHECKED_PORT, accept, greet, shorten_timers, vanish};
 use super::{LARGE, Leaving, PAUSE, RECEIVE_BUFFER, Rig, SEED, SMALL, TCP_PORT, Transfer, Way};
-use super::{accept, greet, shorten_timers, vanish};
 use crate::layouts::{PORT, Site};
 use crate::operators::expect;
 use crate::support::client::{self, StreamEnd};
@@ -16,8 +16,6 @@ use crate::support::cluster::network;
 use crate::support::log::Session;
 use crate::support::netns::in_new_namespace;
 use crate::support::{Backend, bulk, eventually, health};
-
-const CHECKED_PORT: u16 = 5282;
 
 #[test]
 #[ignore = "takes long, needs root"]

@@ -3,10 +3,13 @@
 
 mod both_fins; // a receiver that has closed its own side, and pauses
 mod early_resets; // clients that reset before their server is connected
+mod given_up; // clients that reset after waiting in vain for a server
 mod groups; // sticks, slots, drains, dead servers and leases
+mod limits; // abandoned uploads that fill a limit on connections
 mod random; // both ends act at random
 mod real_timers; // compared with direct connections, for minutes
 mod rules;
+mod stop; // streams that are still waiting at the end of `shutdown_grace`
 
 use std::io::Read;
 use std::net::{Shutdown, SocketAddr};
@@ -26,6 +29,7 @@ use crate::support::{AddressBlock, Proxy, Settings, bulk, eventually, http, netn
 /// The proxy's ports for a server on TCP, and for one on a Unix socket.
 const TCP_PORT: u16 = 5280;
 const UNIX_PORT: u16 = 5281;
+const CHECKED_PORT: u16 = 5282;
 const SEED: u64 = 7;
 /// The receive buffer of clients and servers. A transfer is larger, so it waits in the proxy.
 const RECEIVE_BUFFER: usize = 16 * 1024;

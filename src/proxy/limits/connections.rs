@@ -43,6 +43,12 @@ impl Connections {
         self.excess.load(Ordering::Relaxed)
     }
 
+    /// Returns whether `max_connections` or the service's `max_service_connections` is reached.
+    pub fn is_full(&self, service: &Service) -> bool {
+        let of_service = service.config.max_service_connections;
+        self.open() >= self.max() || of_service.is_some_and(|most| service.load.open() >= most)
+    }
+
     /// Changes the limit, and the amount by which it may be exceeded to admit clients of a less
     /// busy service. Connections above a lowered limit stay open.
     pub fn set_max(&self, (max, excess): (usize, usize)) {

@@ -97,6 +97,7 @@ impl<T: Transport> Session<T> {
                 .now
                 .since(T::last_activity(self).unwrap_or(self.accepted)),
             bytes: self.transport.bytes(),
+            is_client_gone: T::is_client_gone(self),
             is_given_up: self.transport.is_half_closed_by_client()
                 && self.transport.bytes().1 == 0
                 && cx.now >= self.accepted + MIN_WAIT,

@@ -9,8 +9,8 @@ use crate::proxy::worker::Context;
 use crate::proxy::{End, FailedSession};
 use crate::stick_table::{KeyParts, key_hash};
 
-/// The minimum time that a client must have waited before its leaving is recorded as a failure.
-/// Most clients that leave sooner are only testing the port.
+/// The minimum time that a client must have waited before its leaving counts as giving up. Most
+/// clients that leave sooner are only testing the port, or want no answer.
 pub(super) const MIN_WAIT: Duration = Duration::from_millis(250);
 
 impl<T: Transport> Session<T> {

@@ -161,6 +161,10 @@ pub trait Transport: Sized {
     fn has_server_left(_session: &Session<Self>) -> bool {
         false
     }
+    /// Returns whether the client's connection no longer exists.
+    fn is_client_gone(_session: &Session<Self>) -> bool {
+        false
+    }
     /// Returns how long the server has been silent, and what it has left unacknowledged.
     fn server_state(session: &Session<Self>, now: Millis) -> PeerState;
     /// Returns the end reason to record when the session is closed for the reason `end`.

@@ -151,6 +151,13 @@ impl Stream {
         };
     }
 
+    /// Lets the socket take unsent bytes until its buffer is full, whatever [`Pace`] has set.
+    pub fn lift_send_limit(&mut self) {
+        // Ignore the result, because a Unix socket has no such limit.
+        let _ = socket2::SockRef::from(&self.socket).set_tcp_notsent_lowat(i32::MAX as u32);
+        self.writable = true;
+    }
+
     /// Returns the number of written bytes that the peer has not acknowledged. A reset would drop
     /// these bytes.
     pub fn unacknowledged_bytes(&self) -> u32 {

@@ -2,6 +2,7 @@
 
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
 use mio::Poll;
 
@@ -26,6 +27,8 @@ pub struct Context {
     pub index: usize,
     /// The current time, which is read once per turn of the event loop.
     pub now: Millis,
+    /// The time at which the worker started, or its last pause for an upgrade or evacuation ended.
+    pub(super) resumed: Millis,
     pub shared: Arc<Shared>,
     /// This worker's handle to the current configuration.
     pub generation: Rc<LocalGeneration>,
@@ -67,6 +70,7 @@ impl Context {
         Context {
             index,
             now,
+            resumed: now,
             generation: LocalGeneration::new(shared.generation.load_full()),
             shared,
             reactor: Reactor::new(poll, now),
@@ -93,6 +97,11 @@ impl Context {
 
     pub fn counters(&self) -> &WorkerCounters {
         &self.shared.counters[self.index]
+    }
+
+    /// Returns whether a pause of this worker, or of the whole process, ended less than `time` ago.
+    pub fn was_paused_within(&self, time: Duration) -> bool {
+        self.now < self.resumed + time || self.shared.clock.recent_pause(time).is_some()
     }
 
     pub fn tell_other_workers(&self, message: impl Fn() -> Message) {

@@ -13,7 +13,6 @@ use crossbeam_channel::{Receiver, Sender};
 use mio::{Poll, Waker};
 
 use crate::groups::GroupCounters;
-use crate::proxy::End;
 use crate::proxy::shares::Demand;
 use crate::proxy::sockets::listener::ListenOptions;
 use crate::proxy::sockets::udp_ports::UdpPort;
@@ -38,8 +37,8 @@ pub enum WorkerTask {
     UdpPorts(Arc<[Arc<UdpPort>]>),
     /// Apply the newly published configuration to the listeners and open connections.
     NewGeneration,
-    /// Reset every connection, for this reason.
-    ResetAll(End),
+    /// Close every session, because the process stops.
+    ResetAll,
     /// Reset the connections to local addresses that this host no longer has, and add their number
     /// to the counter. Used during shutdown.
     ResetUnreachable(Arc<AtomicU64>),

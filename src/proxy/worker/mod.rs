@@ -267,10 +267,10 @@ impl Worker {
                 self.listeners.apply_generation(cx);
                 self.sessions.review(cx);
             }
-            WorkerTask::ResetAll(end) => self.sessions.close_all(cx, end),
+            WorkerTask::ResetAll => self.sessions.close_all(cx),
             WorkerTask::ResetUnreachable(count) => self.sessions.close_unreachable(cx, &count),
             WorkerTask::Pause => self.is_paused = true,
-            WorkerTask::Resume => self.is_paused = false,
+            WorkerTask::Resume => (self.is_paused, cx.resumed) = (false, cx.now),
             WorkerTask::Call(call) => call(self),
             WorkerTask::Quit => self.quits = true,
         }

@@ -250,10 +250,15 @@ impl Sessions {
         }
     }
 
-    pub(super) fn close_all(&mut self, cx: &mut Context, end: End) {
+    pub(super) fn close_all(&mut self, cx: &mut Context) {
         for id in self.arena.ids() {
-            self.close(cx, id, end);
+            self.close_at_stop(cx, id);
         }
+    }
+
+    fn close_at_stop(&mut self, cx: &mut Context, id: SessionId) {
+        self.step_tcp(cx, id, Session::write_finished_streams);
+        self.close(cx, id, End::Shutdown);
     }
 
     /// Closes the TCP connections to local addresses that this host no longer has, and adds their
@@ -265,7 +270,7 @@ impl Sessions {
                 && *gone.entry(ip).or_insert_with(|| bind_source::is_gone(ip))
             {
                 count.fetch_add(1, Ordering::AcqRel);
-                self.close(cx, id, End::Shutdown);
+                self.close_at_stop(cx, id);
             }
         }
     }

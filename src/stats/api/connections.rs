@@ -106,6 +106,8 @@ pub struct Connection {
     pub bytes_in: u64,
     /// Bytes relayed from the server to the client.
     pub bytes_out: u64,
+    /// Whether the client's connection has ended. Its last bytes then still wait for the server.
+    pub client_gone: bool,
 }
 
 impl Statistics {
@@ -143,5 +145,6 @@ pub(super) fn shown(session: OpenSession, proxy: &View) -> Connection {
         idle_seconds: seconds(session.idle),
         bytes_in: session.bytes.0,
         bytes_out: session.bytes.1,
+        client_gone: session.is_client_gone,
     }
 }

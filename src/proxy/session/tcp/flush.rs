@@ -5,7 +5,8 @@
 //!
 //! What the survivor writes meanwhile is dropped, so that it does not block in a write. A survivor
 //! that keeps writing may never read, and only the reset can stop it. So once it has written more
-//! than its *allowance*, it may pause only for [`SHORT_PATIENCE`].
+//! than its *allowance*, it may pause only for [`SHORT_PATIENCE`]. So may a server that fails its
+//! checks, if it has a cut stream to read and other clients wait at a limit on connections.
 //!
 //! A sender that closes normally causes a reset too: its kernel forgets the connection after a
 //! minute, and resets our next keep-alive probe. That reset is not passed on, because some
@@ -22,7 +23,7 @@ use crate::proxy::sockets::stream::Stream;
 use crate::proxy::worker::Context;
 use crate::util::clock::Millis;
 
-/// How long a survivor that has exceeded its allowance may take no bytes.
+/// How long a survivor may take no bytes if it has exceeded its allowance, or keeps other clients out.
 pub(super) const SHORT_PATIENCE: Duration = Duration::from_secs(5);
 /// The bytes that a survivor may write to a side that had finished its stream. If that stream is
 /// cut, the allowance is zero, because the first write would fail on a direct connection.
@@ -147,9 +148,18 @@ impl Session<Tcp> {
         };
         let waits_since = relay.wait.map_or(since, |wait| wait.since.max(since));
         let has_written_too_much = relay.wait.is_some_and(|wait| wait.allowance.is_none());
-        let short =
-            has_written_too_much.then(|| (waits_since + SHORT_PATIENCE, self.reset_end(survivor)));
+        let short = (has_written_too_much || self.keeps_clients_out(cx))
+            .then(|| (waits_since + SHORT_PATIENCE, self.reset_end(survivor)));
         earlier(short, self.idle_deadline(cx, since, Some(waits_since)))
+    }
+
+    /// Returns whether this is an abandoned upload to a server that fails its checks, and the clients
+    /// of other servers need its room. A finished upload never is, because its sender relies on its
+    /// delivery. The probes of such a server run the session's timer, so a later limit is noticed.
+    fn keeps_clients_out(&self, cx: &Context) -> bool {
+        self.transport.client.is_cut()
+            && self.has_probed_for(cx, Duration::ZERO)
+            && cx.shared.connections.is_full(self.service_in_force(cx))
     }
 
     /// Lets the session wait long for `survivor`: releases what the gone side no longer needs, and

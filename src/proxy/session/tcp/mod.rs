@@ -2,10 +2,12 @@
 
 mod first_bytes; // handles PROXY protocol headers and reads the first message
 mod flush; // delivers the remaining bytes after one side has reset the connection
+mod given_up; // detects a client that resets because it has waited too long for a server
 mod handover; // copies the TCP state to the new process of an upgrade
 mod hang_up; // detects a server that closes at once, without a byte
 mod linger; // keeps a connection open after both FINs until its bytes are acknowledged
 mod relay;
+mod stop; // leaves finished streams to the kernel when the process stops
 
 use std::io;
 use std::net::SocketAddr;
@@ -164,7 +166,11 @@ impl Session<Tcp> {
     }
 
     pub fn client_event(&mut self, cx: &mut Context, event: &Event) -> Step {
+        let was_reset = self.transport.client.is_reset;
         self.transport.client.note(event);
+        if !was_reset && self.has_just_given_up(cx) {
+            return Err(End::ClientLeft);
+        }
         self.advance(cx)
     }
 
@@ -498,6 +504,10 @@ impl Transport for Tcp {
         })
     }
 
+    fn is_client_gone(session: &Session<Tcp>) -> bool {
+        session.transport.client.is_reset || session.has_closed(Side::Client)
+    }
+
     fn server_state(session: &Session<Tcp>, _: Millis) -> PeerState {
         let target = session.target.as_ref().filter(|target| !target.is_unix);
         let info = target.and_then(|target| sys::tcp_info(&target.socket).ok());
@@ -514,9 +524,12 @@ impl Transport for Tcp {
 
     fn release(session: &mut Session<Tcp>, cx: &mut Context, end: End) {
         let is_normal = matches!(end, End::ClientFinished | End::TargetFinished);
-        // A lost peer may still be alive. It must get no FIN, because bytes for it were dropped.
-        for stream in session.streams().filter(|it| !is_normal || it.is_lost) {
-            reset_at_close(&stream.socket);
+        for (side, stream) in SIDES.into_iter().zip(session.streams()) {
+            let is_whole = is_normal || (end == End::Shutdown && session.has_written_all_to(side));
+            // A lost peer may still be alive. It must get no FIN, because bytes for it were dropped.
+            if !is_whole || stream.is_lost {
+                reset_at_close(&stream.socket);
+            }
         }
         let tcp = &mut session.transport;
         for direction in [&mut tcp.to_target, &mut tcp.to_client] {
