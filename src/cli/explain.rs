@@ -36,8 +36,13 @@ pub(super) fn explain(state: &StateDir, query: ExplainQuery, json: bool) -> Exit
 
 fn text(explanation: &Explanation) -> String {
     let (services, mut lines) = (&explanation.services, Vec::new());
+    let client = if explanation.resembles_address {
+        format!("the key {:?}", explanation.client)
+    } else {
+        explanation.client.clone()
+    };
     for service in services {
-        lines.push(title(&explanation.client, service));
+        lines.push(title(&client, service));
         let is_unused = service.sticks.is_empty()
             && service.connections.is_empty()
             && service.failures.is_empty()

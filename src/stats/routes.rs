@@ -73,6 +73,7 @@ impl Handler for Statistics {
 
     fn tick(&self) {
         self.note_recent_problems();
+        self.note_milestones();
         self.watch_virtual_ips();
         self.decide_ready();
     }

@@ -123,6 +123,16 @@ pub(crate) struct EntryView {
     pub provisional: bool,
 }
 
+/// A summary of the sticks that a group still has.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct RemainingSticks {
+    /// The time until the last stick would expire if all connections ended now.
+    pub left: Duration,
+    /// The bit mask of the cluster members that hold any of the sticks. A [`TableReader`] leaves
+    /// out this node.
+    pub holders: u64,
+}
+
 /// The current time and the `expiration` settings, from which the sticks' expiry is computed.
 #[derive(Clone, Debug)]
 pub(super) struct Moment {
@@ -145,6 +155,11 @@ pub(super) trait ListedEntry: StoredEntry {
     /// Returns the number of the client's open connections. In a cluster, returns the number of
     /// nodes that have reported open connections of this client to the Raft log.
     fn connections(&self) -> u32;
+    /// Returns the bit mask of the cluster members that hold the stick, or 0 outside the Raft log.
+    fn holder_mask(&self) -> u64 {
+        0
+    }
+
     /// Returns whether the stick's group was chosen so recently that no connection has reached it
     /// yet.
     fn is_provisional(&self) -> bool;
@@ -299,11 +314,11 @@ pub(super) trait Sharded {
         groups: &BTreeSet<StickId>,
         most_slots: usize,
         now: Millis,
-    ) -> BTreeMap<StickId, Duration> {
+    ) -> BTreeMap<StickId, RemainingSticks> {
         let at = self.moment(now);
-        let mut last: BTreeMap<StickId, Duration> = groups
+        let mut last: BTreeMap<StickId, RemainingSticks> = groups
             .iter()
-            .map(|&group| (group, Duration::ZERO))
+            .map(|&group| (group, RemainingSticks::default()))
             .collect();
         let (mut next, mut passed) = (Some(Cursor::START), 0);
         while let Some(cursor) = next {
@@ -313,7 +328,8 @@ pub(super) trait Sharded {
             let (slots, after) = self.visit(cursor, SLOTS_PER_LOCK, |shard, slot| {
                 let entry = &shard.store()[slot];
                 if let Some(last) = last.get_mut(&entry.group()) {
-                    *last = entry.time_left(&at).max(*last);
+                    last.left = entry.time_left(&at).max(last.left);
+                    last.holders |= entry.holder_mask();
                 }
                 ControlFlow::Continue(())
             });
@@ -528,7 +544,7 @@ impl TableReader {
         groups: &BTreeSet<StickId>,
         most_slots: usize,
         now: Millis,
-    ) -> BTreeMap<StickId, Duration> {
+    ) -> BTreeMap<StickId, RemainingSticks> {
         match self {
             TableReader::Standalone(table) => table.last_remaining(groups, most_slots, now),
             TableReader::Replicated(node) => {

@@ -21,10 +21,26 @@ fn each_value_names_its_time_and_service_and_old_values_are_marked() {
     browser.wait_text("#process", "mq: mqtt-client-id; web: address");
     browser.wait_text("#process", "mq: 7 s after the last activity; web: 5 min");
 
-    enter(&mut browser, "search-text", "127.0.0.256");
-    browser.wait_text("#search-found > p", "is no IP address");
+    for typo in ["127.0.0.256", "127.0.9/24", "127,0,9,1", "127.0.9.l"] {
+        enter(&mut browser, "search-text", typo);
+        browser.wait_text("#search-found > p", &format!("{typo:?} is no IP address"));
+        browser.wait_text(".explanation .badge", "Unknown key");
+        assert!(!browser.text("#search-found").contains("firewall"));
+    }
+    let explained = scene.command("explain 127,0,9,1");
+    assert!(explained.starts_with("the key "), "{explained}");
+    enter(&mut browser, "search-text", "meter-17");
     browser.wait_text(".explanation .badge", "Would be served");
-    assert!(!browser.text("#search-found").contains("firewall"));
+
+    let client = scene.block.client(0).to_string();
+    scene.ask(0, 5280);
+    scene.command(&format!("sticks remove web@{client}"));
+    scene.ask(0, 5280);
+    enter(&mut browser, "search-text", &client);
+    browser.wait_text(".explanation", "Earlier groups");
+    let has_usual_time =
+        r"/Earlier groups([\d-]+ )?\d\d:\d\d:\d\d: /.test(document.body.textContent)";
+    assert_eq!(browser.evaluate(has_usual_time), true);
 
     enter(&mut browser, "search-text", "127.0.0.0/8");
     browser.wait_text("#search-state", "50 sticks");

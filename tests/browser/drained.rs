@@ -1,6 +1,6 @@
 //! A card or `tcpffee status` may call a server drained only if no node and no other group uses it.
 
-use super::{open, open_scene};
+use super::{open_node, open_scene};
 use crate::services::{Scene, cluster};
 use crate::support::cluster::{TestCluster, network};
 use crate::support::eventually;
@@ -8,18 +8,61 @@ use crate::support::eventually;
 #[test]
 #[ignore = "needs root and chromium"]
 fn a_server_with_connections_through_another_node_is_not_called_drained() {
-    let file = "ports = 5280\nsticky = false\ngroups.0.portmap = '$0'\ngroups.1.portmap = '$1'";
+    let file = "services.any = { ports = 5280, sticky = false, servers = '$0' }\n\
+                services.app = { ports = 5281, expiration = 6, servers = '$1', drain_timeout = 900 }";
     let nodes = TestCluster::started_with(cluster::config(&[1, 2, 3], file), 3);
-    let (group, _held) = cluster::connect(&nodes, 0, (2, 5280), Vec::new());
-    let node = nodes.node(1);
-    assert_eq!(node.subcommand(&["drain", &group]).code, 0);
-    let mut browser = node.host().run(open);
-    browser.go(&format!("http://{}:2340/", network::address(1)));
-    let words = "no client left on this node";
-    browser.wait_text(&format!("[data-group=\"{group}\"] .progress"), words);
+    let _held = [5280, 5281].map(|port| cluster::connect(&nodes, 0, (2, port), Vec::new()));
+    let [any, app] =
+        [("any", 0), ("app", 1)].map(|(name, it)| format!("{name}/{}", network::server(it)));
+    let order = |verb, group| assert_eq!(nodes.node(1).subcommand(&[verb, group]).code, 0);
+    let wait_status = |node, words: &str| {
+        eventually(words, || {
+            nodes
+                .node(node)
+                .subcommand(&["status"])
+                .text
+                .contains(words)
+        });
+    };
+    let mut browser = open_node(&nodes, 1);
+    order("drain", &any);
+    let advice =
+        format!("no client left on this node. To ask all nodes, run tcpffee drain {any} --wait");
+    browser.wait_text("#groups", &advice);
+    wait_status(1, "no client left on this node");
+
+    order("drain", &app);
+    let words = "1 stick left, 0 connections on this node, and some on other nodes";
+    browser.wait_text("#groups", words);
+    wait_status(1, words);
     assert!(!browser.text("main").contains("switched off"));
-    let status = node.subcommand(&["status"]).text;
-    assert!(status.contains(words), "{status}");
+    // A node's own hold hides no time.
+    wait_status(2, "1 stick left, 1 connection on this node, empty in ");
+
+    order("disable", &app);
+    browser.wait_text("#groups", "0 connections still open on this node");
+    wait_status(1, "; 0 connections on this node\n");
+}
+
+#[test]
+#[ignore = "needs chromium"]
+fn a_drain_has_an_age_until_a_restart() {
+    let file = "expiration = 300\nports = 5280\nservers = '$a'";
+    let mut scene = Scene::start(file);
+    scene.ask(0, 5280);
+    scene.command(&format!("drain {}", scene.block.backend(0)));
+    let mut browser = open_scene(&scene);
+    browser.wait_text("#groups .progress", "Draining for ");
+    let may_be_older = |scene: &Scene| scene.list("groups")[0]["draining"]["may_be_older"].clone();
+    scene.proxy.upgrade();
+    assert_eq!(may_be_older(&scene), false);
+    let mut scene = scene.restart(file);
+    browser.wait_text(
+        "#groups .progress",
+        "Draining: 1 stick, 0 connections left, empty in ",
+    );
+    scene.proxy.upgrade();
+    assert_eq!(may_be_older(&scene), true);
 }
 
 #[test]

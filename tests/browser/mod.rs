@@ -4,6 +4,7 @@
 
 mod behind_nginx; // below a path, with a password
 pub mod chromium; // drives the browser
+mod cluster; // hung and lost nodes
 mod details; // time covered, failing checks, focus
 mod drained; // when a server may be switched off
 
@@ -11,6 +12,7 @@ use std::io::Write;
 use std::net::{SocketAddr, TcpStream};
 
 use crate::services::Scene;
+use crate::support::cluster::{TestCluster, network};
 use crate::support::{Fleet, HealthServer, Proxy, Settings, client, eventually, health, real};
 use chromium::Browser;
 use serde_json::json;
@@ -45,6 +47,14 @@ fn open_dashboard(browser: &mut Browser, fleet: &Fleet) {
 fn open_scene(scene: &Scene) -> Browser {
     let mut browser = open();
     browser.go(&format!("http://{}/", scene.proxy.statistics()));
+    browser.wait_text("#link-state", "Live");
+    browser
+}
+
+/// Starts a browser that shows the dashboard of a cluster node.
+fn open_node(nodes: &TestCluster, node: usize) -> Browser {
+    let mut browser = nodes.node(node).host().run(open);
+    browser.go(&format!("http://{}:2340/", network::address(node)));
     browser.wait_text("#link-state", "Live");
     browser
 }
@@ -90,6 +100,9 @@ fn the_dashboard_shows_status_and_traffic() {
         "the charts have lines",
         "document.querySelector('.line').getAttribute('d')?.includes('L') ?? false",
     );
+    let first_line = browser.evaluate("document.querySelector('.line').getAttribute('d')");
+    let begins_at_the_edge = first_line.as_str().unwrap().starts_with("M0.0,");
+    assert!(begins_at_the_edge, "{first_line}");
     let overlaps = browser.evaluate(OVERLAPS);
     assert_eq!(overlaps, json!(0));
     assert_eq!(browser.failed_answers(), Vec::<String>::new());
@@ -198,6 +211,22 @@ fn a_disabled_group_is_shown_even_if_it_is_on_a_later_page_of_the_api() {
     assert_clean(&mut browser, &fleet);
 }
 
+/// Opens the last row that the list's scroll box shows, and closes it again. Gives whether the
+/// figures of its card were in the box.
+const OPEN_LAST_VISIBLE_ROW: &str = "(async () => {
+    const list = document.getElementById('group-rows');
+    const bottom = (element) => element.getBoundingClientRect().bottom;
+    const row = [...list.children].findLast((it) => bottom(it) <= bottom(list));
+    const toggle = () => new Promise((done) => {
+        row.addEventListener('toggle', done, { once: true });
+        row.firstChild.click();
+    });
+    await toggle();
+    const isVisible = bottom(row.querySelector('.figures')) <= Math.min(bottom(list), innerHeight);
+    await toggle();
+    return isVisible;
+})()";
+
 #[test]
 #[ignore = "needs chromium"]
 fn every_dead_server_among_many_is_listed_on_a_short_page_with_a_filter() {
@@ -233,6 +262,10 @@ fn every_dead_server_among_many_is_listed_on_a_short_page_with_a_filter() {
         let over = "document.documentElement.scrollWidth > innerWidth";
         assert_eq!(browser.evaluate(over), false, "{width}");
     }
+
+    browser.look_as("light", 360);
+    assert_eq!(browser.evaluate(OPEN_LAST_VISIBLE_ROW), true);
+    browser.look_as("light", 1280);
 
     browser.click("#group-rows summary");
     browser.wait_text("#group-rows .group h3", &format!("mail/{}", dead[0]));
@@ -408,11 +441,16 @@ fn the_nodes_of_a_cluster_are_shown_with_their_state() {
     );
     browser.wait_text(
         "#cluster-banner",
-        "Quorum lost: no leader has answered for 3 s; clients are reset until one does",
+        "; in services with sticks, clients are reset until one does",
+    );
+    let since = browser.text("#cluster-banner");
+    assert!(
+        since.starts_with("Quorum lost: no leader has answered since "),
+        "{since}"
     );
     browser.wait_text(
         "#cluster-serving",
-        "This node has a lease; commits take 2 ms, p99 20 ms; 2 of 3 groups take new clients; 4 sticks \
+        "This node has a lease; commits take 2 ms, p99 20 ms; 4 sticks \
          assigned without a leader, 1 corrected later",
     );
     browser.wait_text(
@@ -569,6 +607,11 @@ fn the_explorer_lists_the_paths_and_sends_requests() {
         browser.wait_until(&format!("the explorer shows {path}"), &shown);
     }
     execute(&mut browser, "/api/v1/health", "\"ok\"");
+    // No id is valid in every configuration, so none is offered.
+    let block = ".opblock:has([data-path=\"/api/v1/groups/{id}\"])";
+    browser.click(&format!("{block} .opblock-summary-control"));
+    let is_empty = format!("document.querySelector('{block} input')?.value === ''");
+    browser.wait_until("the field for the group is empty", &is_empty);
     assert_eq!(browser.failed_answers(), Vec::<String>::new());
     assert_clean(&mut browser, &fleet);
 }

@@ -159,6 +159,7 @@ fn lag(peer: &Peer) -> String {
 fn state(peer: &Peer) -> String {
     let mut parts = vec![match peer.connected {
         _ if peer.own => "this node".to_owned(),
+        true if peer.hung => "does not answer".to_owned(),
         true => "connected".to_owned(),
         false => "not connected".to_owned(),
     }];
@@ -222,6 +223,14 @@ NODE               HOST        ROLE      BEHIND  STATE
 02:00:00:00:00:02  h2.example  follower       3  connected
 02:00:00:00:00:03  h3.example  learner       40  not connected; is being sent a snapshot; the peer secrets\\u{1b} differ";
         assert_eq!(cluster().lines().join("\n"), expected);
+    }
+
+    #[test]
+    fn a_hung_node_is_not_called_connected() {
+        let mut cluster = cluster();
+        cluster.peers.peers[1].hung = true;
+        let lines = cluster.lines();
+        assert!(lines[7].ends_with("3  does not answer"), "{lines:?}");
     }
 
     #[test]

@@ -5,7 +5,7 @@ use crate::cli::output::{Table, cut, duration, escaped, left, right};
 use crate::config::GroupId;
 use crate::groups::Status;
 use crate::health::{CheckResult, CheckState};
-use crate::stats::api::groups::Group;
+use crate::stats::api::groups::{Draining, Group};
 use crate::stats::api::healthchecks::Check;
 use crate::stats::api::services::ServiceSummary;
 use crate::util::counted;
@@ -45,7 +45,9 @@ pub(super) fn service_table(services: &[ServiceSummary]) -> Vec<String> {
             it.groups_failing.to_string(),
             it.sticks.to_string(),
             it.connections.to_string(),
-            if it.takes_new_clients {
+            if it.resets_clients {
+                "resets all clients"
+            } else if it.takes_new_clients {
                 ""
             } else {
                 "refuses new clients"
@@ -58,7 +60,11 @@ pub(super) fn service_table(services: &[ServiceSummary]) -> Vec<String> {
 
 /// Returns the table for a node with many groups. It lists only groups that are not Up, are failing
 /// or have queued connections, and ends with a count of the remaining groups.
-pub(super) fn troubled_groups_table(groups: &[Group], rates: Option<&Rates<'_>>) -> Vec<String> {
+pub(super) fn troubled_groups_table(
+    groups: &[Group],
+    rates: Option<&Rates<'_>>,
+    in_cluster: bool,
+) -> Vec<String> {
     let mut wrong = Vec::from_iter(
         groups
             .iter()
@@ -71,7 +77,7 @@ pub(super) fn troubled_groups_table(groups: &[Group], rates: Option<&Rates<'_>>)
     let lines = if wrong.is_empty() {
         Vec::new()
     } else {
-        group_table(wrong, rates)
+        group_table(wrong, rates, in_cluster)
     };
     let mut lines = Vec::from_iter(lines.iter().map(|line| cut(line, MAX_WIDTH)));
     let more = (more > 0).then(|| format!("{more} more like these, and "));
@@ -83,7 +89,11 @@ pub(super) fn troubled_groups_table(groups: &[Group], rates: Option<&Rates<'_>>)
     lines
 }
 
-pub(super) fn group_table(mut groups: Vec<&Group>, rates: Option<&Rates<'_>>) -> Vec<String> {
+pub(super) fn group_table(
+    mut groups: Vec<&Group>,
+    rates: Option<&Rates<'_>>,
+    in_cluster: bool,
+) -> Vec<String> {
     let has_services = groups.iter().any(|it| it.service.is_some());
     let has_numbers = groups.is_empty() || groups.iter().any(|it| number(it).is_some());
     let mut columns = Vec::from_iter(has_services.then(|| left("SERVICE")));
@@ -109,7 +119,7 @@ pub(super) fn group_table(mut groups: Vec<&Group>, rates: Option<&Rates<'_>>) ->
             group.connections.to_string(),
         ]);
         row.extend(rates.iter().flat_map(|rates| rates.of_group(group)));
-        row.push(reason(group));
+        row.push(reason(group, in_cluster));
         row
     };
     groups.sort_by_key(|it| (&it.service, number(it).is_none(), number(it), &it.name));
@@ -134,11 +144,11 @@ fn shown_status(group: &Group) -> String {
 }
 
 /// Returns the warning about the status of a failing group, in the words of the table.
-pub(super) fn failing_warning(group: &Group) -> String {
+pub(super) fn failing_warning(group: &Group, in_cluster: bool) -> String {
     format!(
         "group {} is Failing: {}",
         escaped(&group.label),
-        reason(group)
+        reason(group, in_cluster)
     )
 }
 
@@ -178,9 +188,30 @@ fn drained(group: &Group) -> String {
     format!("no client left on this node{}", other.unwrap_or_default())
 }
 
+/// Describes what is left of a draining group. A cluster node counts only its own connections, and
+/// learns of the other nodes' connections with a delay.
+fn drain_progress(group: &Group, draining: &Draining, in_cluster: bool) -> String {
+    let sticks = counted(group.sticks, "stick");
+    let connections = counted(group.connections, "connection");
+    let (left, proviso) = if in_cluster {
+        let left = format!("{sticks} left, {connections} on this node");
+        (left, " or is connected to another node")
+    } else {
+        (format!("{sticks}, {connections} left"), "")
+    };
+    match draining.drained_in_at_most_seconds {
+        Some(seconds) => {
+            let time = duration(seconds.ceil());
+            format!("{left}, empty in {time} if no client returns{proviso}")
+        }
+        None if draining.held_elsewhere => format!("{left}, and some on other nodes"),
+        None => left,
+    }
+}
+
 /// Returns the group's REASON cell: the cause of its status, the progress of a drain, and the
 /// number of queued connections.
-fn reason(group: &Group) -> String {
+fn reason(group: &Group, in_cluster: bool) -> String {
     let mut parts = Vec::new();
     if !group.reason.is_empty() {
         parts.push(escaped(&group.reason));
@@ -194,17 +225,10 @@ fn reason(group: &Group) -> String {
     } else if group.drained {
         parts.push(drained(group));
     } else if let Some(draining) = &group.draining {
-        let end = draining
-            .drained_in_at_most_seconds
-            .map_or_else(String::new, |seconds| {
-                format!(
-                    ", empty in {} if no client returns",
-                    duration(seconds.ceil())
-                )
-            });
+        parts.push(drain_progress(group, draining, in_cluster));
+    } else if in_cluster && group.status == Status::Disabled {
         parts.push(format!(
-            "{}, {} left{end}",
-            counted(group.sticks, "stick"),
+            "{} on this node",
             counted(group.connections, "connection")
         ));
     }

@@ -197,10 +197,17 @@ impl Node {
         self.health.status == HealthStatus::Ok
     }
 
+    fn is_in_cluster(&self) -> bool {
+        self.overview.node.is_some()
+    }
+
     fn warning_line(&self, warning: &Warning) -> String {
         let mut failing = self.groups.iter().filter(|it| it.failing);
         let group = failing.find(|it| warning.topic == Topic::StatusOfGroup(it.id));
-        let text = group.map_or_else(|| escaped(&warning.text), failing_warning);
+        let text = group.map_or_else(
+            || escaped(&warning.text),
+            |it| failing_warning(it, self.is_in_cluster()),
+        );
         format!("  warning: {text}")
     }
 
@@ -228,7 +235,7 @@ impl Node {
         if self.overview.witness {
             return [head, self.node_lines(), cluster].concat().join("\n");
         }
-        let mut parts = vec![head];
+        let (mut parts, in_cluster) = (vec![head], self.is_in_cluster());
         if self
             .services
             .iter()
@@ -236,7 +243,7 @@ impl Node {
         {
             parts.push(service_table(&self.services));
         }
-        parts.extend(is_short.then(|| troubled_groups_table(&self.groups, rates)));
+        parts.extend(is_short.then(|| troubled_groups_table(&self.groups, rates, in_cluster)));
         parts.push(
             self.totals(rates)
                 .into_iter()
@@ -249,9 +256,9 @@ impl Node {
             Some(text) if self.groups.is_empty() => {
                 parts.push(vec![format!("no group matches {text:?}")])
             }
-            _ => {
-                parts.extend((!is_short).then(|| group_table(self.groups.iter().collect(), rates)))
-            }
+            _ => parts.extend(
+                (!is_short).then(|| group_table(self.groups.iter().collect(), rates, in_cluster)),
+            ),
         }
         parts.join(&String::new()).join("\n")
     }
@@ -415,6 +422,21 @@ mod tests {
                  0  alder        Up             2            2  3 connections waiting for one of its 2 places\n   \
                 12  b\\u{1b}irch  Draining       3            1  drain = true; 3 sticks, 1 connection left, empty in 42 s if no client returns\n   \
                 13               Disabled       0            0  disabled = true; drained"
+        );
+    }
+
+    #[test]
+    fn a_cluster_node_speaks_only_of_its_own_connections_even_if_its_process_is_older() {
+        let mut node = node(1.0, 0);
+        node.overview.node = Some("02:00:00:00:00:01".to_owned());
+        node.groups[2].drained = false;
+        let shown = node.table(&GroupFilter::default(), None);
+        let draining = "3 sticks left, 1 connection on this node, empty in 42 s if no client returns \
+                        or is connected to another node\n";
+        assert!(shown.contains(draining), "{shown}");
+        assert!(
+            shown.ends_with("true; 0 connections on this node"),
+            "{shown}"
         );
     }
 

@@ -70,12 +70,12 @@ pub(super) fn warnings(raft: &Raft) -> Vec<String> {
     warnings
 }
 
-/// Returns a warning for each cluster member that is not connected to this node and has not been in
-/// recent contact with a leader either.
+/// Returns a warning for each cluster member that hangs, or that is not connected to this node and
+/// has not been in recent contact with a leader either.
 pub(super) fn lost_members(raft: &Raft, peers: &Peers) -> Vec<String> {
     let has_leader = raft.stick_table.as_ref().is_some_and(|it| it.has_lease);
     let lost = peers.peers.iter().filter(|peer| {
-        let is_heard = peer.connected || (peer.has_session && has_leader);
+        let is_heard = (peer.connected && !peer.hung) || (peer.has_session && has_leader);
         peer.stick_table.belongs && peer.conflict.is_none() && !is_heard
     });
     let line = |peer: &Peer| {
@@ -138,11 +138,13 @@ fn no_leader_reason(node: &ClusterNode, group: &RaftGroup, is_unsteady: bool) ->
                 "known clients are served, new ones get a group by rendezvous hash \
                  (no_quorum = \"assign\")"
             }
-            NoQuorum::Refuse => "clients are reset until one does (no_quorum = \"refuse\")",
+            NoQuorum::Refuse => {
+                "in services with sticks, clients are reset until one does (no_quorum = \"refuse\")"
+            }
         };
         let after = node.no_quorum_after_seconds;
         return Some(format!(
-            "no leader of the stick table has answered for {after} s: {policy}"
+            "no leader of the stick table has answered for {after} s or longer: {policy}"
         ));
     }
     if group.cluster.is_none() || !group.takes_part {

@@ -28,6 +28,9 @@ pub struct ClusterNode {
     /// Whether this node has a lease: the leader's permission to answer from its own copy of the
     /// stick table.
     pub has_lease: bool,
+    /// Seconds for which this node has had no lease, counted at most from the start or the last pause
+    /// of the process; null while the node has a lease.
+    pub without_lease_seconds: Option<f64>,
     /// Whether this node has written its configuration to the cluster's Raft log since it started.
     /// Until then, new clients wait.
     pub stated: bool,
@@ -163,6 +166,7 @@ impl ClusterNode {
         let no_quorum_after = Duration::from_millis(node.policy.no_quorum_after_ms);
         ClusterNode {
             has_lease: node.has_lease,
+            without_lease_seconds: (!node.has_lease).then(|| seconds(node.without_lease_for)),
             stated: node.is_stated,
             quorum_lost: node.has_lost_quorum,
             no_quorum: node.policy.no_quorum,

@@ -24,6 +24,8 @@ use crate::stats::response::Response;
 #[cfg(test)]
 use crate::stats::spec::document::{Busy, Refused};
 use crate::stick_table::Key;
+use crate::stick_table::listing::RemainingSticks;
+use crate::util::listed;
 use crate::util::locks::Lock;
 
 /// The number of targets after which a page of groups ends. Each target of a health check is
@@ -39,7 +41,7 @@ const MAX_TARGETS_IN_METRICS: usize = 10_000;
 const EXPIRIES_LIFETIME: Duration = Duration::from_secs(1);
 /// The maximum number of hash table slots that are scanned to find when a draining group's last
 /// stick expires. For a larger stick table, the service's `expiration` setting is reported instead,
-/// as an upper bound.
+/// as an upper bound. A cluster node then reports no time.
 const MAX_SEARCHED_SLOTS: usize = 4 << 20;
 
 /// Lists the server groups
@@ -64,7 +66,7 @@ pub fn groups(request: &Request<'_>) -> Result<Response, Response> {
 
 /// Shows one server group
 #[cfg_attr(test, utoipa::path(get, path = "/api/v1/groups/{id}", tag = "groups",
-    params(("id" = String, Path, example = "0", description = "The group's id, its name, or `SERVICE/NAME`")),
+    params(("id" = String, Path, description = "The group's id, its name, or `SERVICE/NAME`, as `/api/v1/groups` lists them")),
     responses(
         (status = 200, description = "The group", body = Group),
         (status = 404, description = "The configuration has no such group",
@@ -72,12 +74,13 @@ pub fn groups(request: &Request<'_>) -> Result<Response, Response> {
         Refused, Busy)))]
 pub fn group(request: &Request<'_>) -> Result<Response, Response> {
     request.expect_no_query()?;
-    let id = request.statistics.group_id(request.path_parameter).ok();
-    match id.and_then(|id| request.statistics.group(id)) {
+    let statistics = request.statistics;
+    let id = statistics.group_id(request.path_parameter).ok();
+    match id.and_then(|id| statistics.group(id)) {
         Some(group) => Ok(Response::json(&group)),
         None => {
-            let id = quoted(request.path_parameter);
-            let detail = format!("the configuration has no group {id}");
+            let (id, expected) = (quoted(request.path_parameter), statistics.expected_group());
+            let detail = format!("found {id}, expected {expected}");
             Err(Response::problem(404, detail))
         }
     }
@@ -176,15 +179,21 @@ pub struct Group {
 #[cfg_attr(test, derive(ToSchema))]
 #[serde(default)]
 pub struct Draining {
-    /// Seconds since the group began to drain.
+    /// Seconds since the group began to drain, or since this node started if that was later.
     pub for_seconds: f64,
+    /// Whether the drain may be older than `for_seconds`, because this node found it at its start.
+    pub may_be_older: bool,
     /// Number of sticks that still point to the group.
     pub sticks: u64,
     /// Number of connections to the group that are still open on this node.
     pub connections: u64,
+    /// Whether another node holds a stick of the group, because that node has reported an open
+    /// connection. A report takes up to a sixth of the shortest `expiration`.
+    pub held_elsewhere: bool,
     /// The longest time until the group has no sticks or connections, provided that no client
     /// returns. Null if there is no such bound: connections are open and there is no
-    /// `drain_timeout`, or the group has the stick of `key = "everybody"`, which never expires.
+    /// `drain_timeout`, another node holds a stick, or the group has the stick of
+    /// `key = "everybody"`, which never expires.
     pub drained_in_at_most_seconds: Option<f64>,
 }
 
@@ -220,12 +229,20 @@ impl Statistics {
             .find_id(text)
             .ok()
             .filter(|_| !text.starts_with('+'));
-        found.map(|id| id.0).ok_or_else(|| {
-            format!(
-                "an integer from 0 to {}, or the name of one group",
-                u32::MAX
-            )
-        })
+        found.map(|id| id.0).ok_or_else(|| self.expected_group())
+    }
+
+    /// Describes the valid ways to name a group, for an error message.
+    fn expected_group(&self) -> String {
+        let generation = self.sources.proxy.generation();
+        let labels = generation.groups.iter().map(groups::Group::label);
+        match labels.len() {
+            0 => "a group, but the configuration has none".to_owned(),
+            _ => format!(
+                "the id or name of one group; groups are {}",
+                listed(labels, 20)
+            ),
+        }
     }
 
     /// Returns the statistics of the group with this id, or `None` if no such group is configured.
@@ -417,19 +434,30 @@ impl Statistics {
             .settings
             .drain_timeout
             .map(|timeout| timeout.saturating_sub(lasted));
+        let is_cluster = self.sources.cluster.is_some();
+        let needs_scan = counts.sticks > 0 && (is_cluster || counts.connections == 0);
+        let sticks = needs_scan
+            .then(|| self.remaining_sticks(group, generation))
+            .flatten();
+        let held_elsewhere = sticks.is_some_and(|it| it.holders != 0);
+        let expiration = group.settings.service.expiration;
         let left = match (counts.connections, counts.sticks) {
             (0, 0) => Some(Duration::ZERO),
+            // Without a scan, it is unknown whether another node holds a stick.
+            (_, 1..) if held_elsewhere || (is_cluster && sticks.is_none()) => None,
             (_, 1..) if self.has_endless_stick(group) => None,
-            (0, _) => Some(self.last_stick_expiry(group, generation)),
+            (0, _) => Some(sticks.map_or(expiration, |it| it.left)),
             (_, 0) => timeout_left,
             // After `drain_timeout` has cut the connections, their sticks live for another
             // `expiration`.
-            _ => timeout_left.map(|left| left + group.settings.service.expiration),
+            _ => timeout_left.map(|left| left + expiration),
         };
         Some(Draining {
             for_seconds: seconds(lasted),
+            may_be_older: !self.milestones.locked().has_seen_begin(since),
             sticks: counts.sticks,
             connections: counts.connections,
+            held_elsewhere,
             drained_in_at_most_seconds: left.map(seconds),
         })
     }
@@ -445,11 +473,17 @@ impl Statistics {
         stick.is_some_and(|it| it.group == group.stick_id && it.key.ip.has_endless_stick())
     }
 
-    /// Returns the time until the last stick of a draining group expires. The stick table is
-    /// scanned at most once a second, for all draining groups together. The age of a cached result
-    /// is not subtracted, because a client may have renewed its stick since, and the API promises
-    /// an upper bound.
-    fn last_stick_expiry(&self, group: &groups::Group, generation: &Generation) -> Duration {
+    /// Returns when the last stick of a draining group expires, and which other nodes hold its sticks.
+    /// Returns `None` if the table is too large, or the drain is newer than the last scan.
+    ///
+    /// The stick table is scanned at most once a second, for all draining groups together. The age of
+    /// a cached result is not subtracted, because a client may have renewed its stick since, and the
+    /// API promises an upper bound.
+    fn remaining_sticks(
+        &self,
+        group: &groups::Group,
+        generation: &Generation,
+    ) -> Option<RemainingSticks> {
         let mut expiries = self.last_stick_expiries.locked();
         let is_recent = |(at, _): &(Instant, _)| at.elapsed() < EXPIRIES_LIFETIME;
         if !expiries.0.as_ref().is_some_and(is_recent) {
@@ -462,15 +496,14 @@ impl Statistics {
             expiries.0 = Some((Instant::now(), found));
         }
         let found = expiries.0.as_ref();
-        let left = found.and_then(|(_, by_group)| by_group.get(&group.stick_id).copied());
-        left.unwrap_or(group.settings.service.expiration)
+        found.and_then(|(_, by_group)| by_group.get(&group.stick_id).copied())
     }
 }
 
 /// Caches the time until each Draining group's last stick expires, together with the time at which
 /// the stick table was scanned.
 #[derive(Default)]
-pub(super) struct LastStickExpiries(Option<(Instant, BTreeMap<StickId, Duration>)>);
+pub(super) struct LastStickExpiries(Option<(Instant, BTreeMap<StickId, RemainingSticks>)>);
 
 fn targets(group: &groups::Group) -> Vec<Target> {
     let targets = group.targets.views().take(MAX_TARGETS);

@@ -11,7 +11,9 @@ use super::ready::HandedReadiness;
 use crate::cluster::{ClusterCounts, ClusterView};
 use crate::stick_table::save::{SaveCounts, SaveStatus};
 use crate::stick_table::{Counts, TableReader};
+use crate::util::clock::Millis;
 use crate::util::event_log::Timestamp;
+use crate::util::locks::Lock;
 
 /// The counters and the readiness state that the old process sends to the new process in an
 /// upgrade.
@@ -25,6 +27,8 @@ pub struct HandedStatistics {
     cluster: Option<ClusterCounts>,
     #[serde(default)]
     readiness: HandedReadiness,
+    #[serde(default)]
+    restored_at: Option<Millis>,
 }
 
 impl Statistics {
@@ -39,6 +43,7 @@ impl Statistics {
             saves: sources.saves.as_ref().map(SaveStatus::counts),
             cluster: sources.cluster.as_ref().map(ClusterView::counts),
             readiness: self.readiness().hand_over(),
+            restored_at: self.milestones.locked().restored_at,
         }
     }
 
@@ -78,6 +83,9 @@ impl Statistics {
             cluster.continue_counts(before);
         }
         self.readiness().take_over(&handed.readiness);
+        if handed.restored_at.is_some() {
+            self.milestones.locked().restored_at = handed.restored_at;
+        }
         self.dismiss_past_problems();
     }
 }

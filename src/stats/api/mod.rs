@@ -24,6 +24,7 @@ pub mod handover; // passes the counters to the new process in an upgrade
 pub mod health; // serves /api/v1/health
 pub mod healthchecks; // serves /api/v1/healthchecks
 mod hosts; // finds the groups that share a server
+mod milestones; // when this node finished its start, and became the leader
 pub mod overview; // serves /api/v1/
 pub mod peers; // serves /api/v1/peers
 pub mod process; // the field `process` of /api/v1/: memory, descriptors, CPU time
@@ -52,6 +53,7 @@ use crate::util::event_log::{EventLog, Timestamp};
 use crate::{cluster, proxy};
 use groups::LastStickExpiries;
 use health::RecentProblems;
+use milestones::Milestones;
 use overview::Reloads;
 use ready::Readiness;
 
@@ -92,12 +94,14 @@ pub struct Statistics {
     pub(crate) evacuation: Arc<Notices>,
     pub(crate) file: FileWatch,
     last_stick_expiries: Mutex<LastStickExpiries>,
+    milestones: Mutex<Milestones>,
 }
 
 impl Statistics {
     /// Creates the statistics. The current time is recorded as the start of the process.
     pub fn new(sources: Sources) -> Statistics {
         let started = SystemTime::now();
+        let milestones = Milestones::new(sources.cluster.is_none(), sources.clock.now());
         Statistics {
             sources,
             started,
@@ -110,6 +114,7 @@ impl Statistics {
             evacuation: Arc::default(),
             file: FileWatch::default(),
             last_stick_expiries: Mutex::default(),
+            milestones: Mutex::new(milestones),
         }
     }
 }

@@ -48,6 +48,9 @@ pub struct ServiceSummary {
     pub connections: u64,
     /// Whether each of the service's ports has a group that is Up.
     pub takes_new_clients: bool,
+    /// Whether this node resets all clients of the service, whatever the groups' statuses. The service
+    /// has sticks, and either the cluster rejects this node or `no_quorum = "refuse"` applies.
+    pub resets_clients: bool,
     /// What identifies a client, written as the setting `key`.
     pub key: String,
     /// Seconds for which an unused stick is kept; null if the service has no sticks that expire.
@@ -57,6 +60,8 @@ pub struct ServiceSummary {
 impl Statistics {
     pub(in crate::stats) fn services(&self) -> Vec<ServiceSummary> {
         let (generation, now) = (self.sources.proxy.generation(), self.sources.clock.now());
+        let cluster = self.sources.cluster.as_ref();
+        let refuses_sticks = cluster.is_some_and(|it| it.node.refusal_of_all().is_some());
         let with_ports = generation
             .services
             .iter()
@@ -77,6 +82,7 @@ impl Statistics {
                 sticks: groups().map(|it| it.counters.sticks()).sum(),
                 connections: service.load.open() as u64,
                 takes_new_clients: generation.groups.unserved(id, ports()).is_empty(),
+                resets_clients: refuses_sticks && service.config.sticky,
             }
         }));
         rows.sort_by(|one, other| one.name.cmp(&other.name));

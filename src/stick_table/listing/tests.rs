@@ -137,7 +137,7 @@ fn the_last_entry_of_each_group_is_found_or_nothing_is_reported() {
     }
     let ids = BTreeSet::from([StickId(1), StickId(2), StickId(3)]);
     let last = table.last_remaining(&ids, 100_000, second(4));
-    let seconds: Vec<u64> = last.values().map(Duration::as_secs).collect();
+    let seconds: Vec<u64> = last.values().map(|it| it.left.as_secs()).collect();
     assert_eq!(seconds, [9, 10, 0]);
     assert!(table.last_remaining(&ids, 500, second(4)).is_empty());
 }

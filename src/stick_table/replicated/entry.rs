@@ -133,6 +133,10 @@ impl ListedEntry for Entry {
         self.holders().count_ones()
     }
 
+    fn holder_mask(&self) -> u64 {
+        self.holders()
+    }
+
     fn is_provisional(&self) -> bool {
         matches!(self.state, EntryState::Provisional | EntryState::Pinned)
     }

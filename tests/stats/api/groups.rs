@@ -70,6 +70,18 @@ fn groups_are_shown_with_their_clients_targets_and_checks() {
             "{absent}"
         );
     }
+    for path in [
+        "groups/7",
+        "stick_table?group=beech",
+        "connections?group=beech",
+    ] {
+        let problem = http::get(server, &format!("/api/v1/{path}")).json();
+        let detail = problem["detail"].as_str().unwrap();
+        assert!(
+            detail.contains("groups are ") && detail.contains("birch"),
+            "{detail}"
+        );
+    }
     // Health checks, here and in their own list.
     ward.set_well(false);
     eventually("the check is failing", || {

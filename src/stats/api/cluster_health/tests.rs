@@ -47,8 +47,8 @@ fn without_a_quorum_the_reason_names_the_policy() {
     assert_eq!(
         reasons(&raft(sound(), lost.clone(), &[])),
         [
-            "no leader of the stick table has answered for 3 s: known clients are served, new ones \
-             get a group by rendezvous hash (no_quorum = \"assign\")"
+            "no leader of the stick table has answered for 3 s or longer: known clients are served, \
+             new ones get a group by rendezvous hash (no_quorum = \"assign\")"
         ]
     );
     let mut returning = lost.clone();

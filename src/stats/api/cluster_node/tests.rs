@@ -66,6 +66,7 @@ pub(in super::super) fn serving_node() -> NodeStats {
     latency.add([98, 2, 0], 100_000);
     NodeStats {
         has_lease: true,
+        without_lease_for: Duration::ZERO,
         is_stated: true,
         has_lost_quorum: false,
         rejected: None,

@@ -33,7 +33,7 @@ use crate::stick_table::{Cursor, Key, Refusal};
 use crate::util::counted;
 use forecast::{Forecast, Forecaster};
 use history::FormerGroup;
-use question::Question;
+use question::{Question, resembles_address};
 
 /// The maximum number of a client's open connections that are examined for one explanation.
 const MAX_SESSIONS: usize = 1_000;
@@ -78,6 +78,8 @@ pub(in crate::stats) fn explain(request: &Request<'_>) -> Result<Response, Respo
 pub struct Explanation {
     /// The client's address or key, as given in the request.
     pub client: String,
+    /// Whether `client` looks like a mistyped IP address, and was taken as a key.
+    pub resembles_address: bool,
     /// Notes on what this explanation does not cover.
     pub notes: Vec<String>,
     /// The explanation for each service. Services that the client has used come first.
@@ -162,7 +164,9 @@ impl Statistics {
                 && (question.address.is_none()
                     || service.config.client_key(self.sources.key_type).has_address)
         };
-        if question.address.is_none() && resembles_address(query.client.trim()) {
+        let resembles_address =
+            question.address.is_none() && resembles_address(query.client.trim());
+        if resembles_address {
             let text = quoted(query.client.trim());
             notes.push(format!("{text} is no IP address, so it was taken as a key"));
         } else if question.services.iter().all(leaves_a_stick)
@@ -182,6 +186,7 @@ impl Statistics {
         notes.extend(self.cluster_note());
         Ok(Explanation {
             client: query.client.clone(),
+            resembles_address,
             notes,
             services,
         })
@@ -281,15 +286,6 @@ impl Statistics {
             )
         })
     }
-}
-
-/// Returns whether `text` may be a mistyped IP address, such as `192.0.2.256` or `2001:db8:::1`.
-fn resembles_address(text: &str) -> bool {
-    let has_only = |radix| {
-        text.chars()
-            .all(|it| it.is_digit(radix) || ".:".contains(it))
-    };
-    (text.contains('.') && has_only(10)) || (text.contains("::") && has_only(16))
 }
 
 /// Warns if the client has given up its latest connections on some port without an answer. They are

@@ -195,3 +195,28 @@ fn ports(text: &str) -> Result<Vec<Port>, String> {
         )
     })
 }
+
+/// Returns whether `text` may be a mistyped IP address or network, such as `192.0.2.256`,
+/// `192,0,2,1`, `192.0.2/24` or `2001:db8:::1`. With enough separators, one character may be wrong.
+pub(super) fn resembles_address(text: &str) -> bool {
+    let count = |is_wanted: &dyn Fn(char) -> bool| text.chars().filter(|&it| is_wanted(it)).count();
+    let wrong = |radix| count(&|it| !it.is_digit(radix) && !".,:/[] ".contains(it));
+    let (dots, colons) = (count(&|it| ".,".contains(it)), count(&|it| it == ':'));
+    let resembles_ipv4 = matches!((dots, wrong(10)), (1.., 0) | (2.., 1));
+    // A MAC address, which is a plausible key, has five colons.
+    resembles_ipv4 || ((text.contains("::") || colons > 5) && wrong(16) <= 1)
+}
+
+#[test]
+fn typos_resemble_an_address_and_usual_keys_do_not() {
+    let ipv4 = "127.0.0.256 127.0.9/24 127,0,9,1 127.0.9.l l27.0.9.1 127.0.9.1:99999 127.0.9-1";
+    let ipv6 = "2001:db8:::1 2001:db8::g 2001:db8::/129 [2001:db8::1 2001:db8:0:0:0:0:1";
+    for typo in ipv4.split(' ').chain(ipv6.split(' ')) {
+        assert!(resembles_address(typo), "{typo}");
+    }
+    for key in
+        "meter-17 4711 a.1 www.example.org 02:00:00:00:00:01 std::net bob@10.0.0.1".split(' ')
+    {
+        assert!(!resembles_address(key), "{key}");
+    }
+}

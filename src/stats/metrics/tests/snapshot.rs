@@ -241,6 +241,7 @@ fn cluster_node() -> ClusterNode {
     latency.note(Duration::from_millis(4));
     ClusterNode {
         has_lease: true,
+        without_lease_seconds: None,
         stated: false,
         quorum_lost: true,
         no_quorum: NoQuorum::Assign,

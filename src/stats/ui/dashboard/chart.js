@@ -1,7 +1,7 @@
 // Small charts of the last minutes.
 
 import { el, setText, setAttribute, svg } from "./dom.js";
-import { GAP_MS, coveredTime, shownWindow } from "./series.js";
+import { GAP_MS, coveredTime } from "./series.js";
 
 const WIDTH = 300;
 const HEIGHT = 56;
@@ -34,16 +34,16 @@ export class Chart {
     this.element = el("div", {}, scale, this.#drawing);
   }
 
-  /** Draws the series up to `now`. `write` formats a value. */
+  /** Draws the series from the first value up to `now`. `write` formats a value. */
   draw(now, series, write) {
     const most = Math.max(...series.map((one) => one.highest));
-    const window = shownWindow(now);
+    const start = series[0].points.find(({ value }) => value !== null)?.time ?? now;
     series.forEach((one, at) => {
-      const runs = runsOf(one.points, now, window, most || 1);
+      const runs = runsOf(one.points, start, now, most || 1);
       setAttribute(this.#lines[at], "d", runs.map(line).join(""));
       setAttribute(this.#areas[at], "d", runs.map(area).join(""));
     });
-    const period = coveredTime(series[0].points[0]?.time ?? now, now);
+    const period = coveredTime(start, now);
     setText(this.#since, period);
     setText(this.#most, `max ${write(most)}`);
     setAttribute(this.#drawing, "aria-label", `${this.#title} ${period}, at most ${write(most)}`);
@@ -51,7 +51,7 @@ export class Chart {
 }
 
 /** The points in the chart's coordinates, split at gaps. */
-function runsOf(points, now, window, highest) {
+function runsOf(points, start, now, highest) {
   const runs = [];
   let run = [];
   let before = null;
@@ -63,7 +63,7 @@ function runsOf(points, now, window, highest) {
       if (run.length === 0) {
         runs.push(run);
       }
-      const x = WIDTH - ((now - time) / window) * WIDTH;
+      const x = ((time - start) / (now - start || 1)) * WIDTH;
       const y = HEIGHT - 1 - (value / highest) * (HEIGHT - 1 - TOP);
       run.push([x.toFixed(1), y.toFixed(1)]);
     }

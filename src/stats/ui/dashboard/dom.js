@@ -32,6 +32,14 @@ export function setText(element, text) {
   }
 }
 
+/** Like `setText`, for a sentence that has commands in backticks. */
+export function setSentence(element, text) {
+  const parts = text.split(/`([^`]+)`/);
+  if (element.textContent !== parts.join("")) {
+    element.replaceChildren(...parts.map((part, at) => (at % 2 === 1 ? el("code", {}, part) : part)));
+  }
+}
+
 /** Sets an attribute, or removes it if the value is null. */
 export function setAttribute(element, name, value) {
   if (value === null) {

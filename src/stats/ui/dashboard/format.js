@@ -82,17 +82,30 @@ export function change(value) {
   return (value > 0 ? "+" : "\u2212") + short(Math.abs(value));
 }
 
-/** What is left of a draining group. */
-export function drainingSentence(draining) {
-  const left = `${counted(draining.sticks, "stick")}, ${counted(draining.connections, "connection")} left`;
+/** Follows a number of connections, because a cluster node counts only its own. */
+export const onThisNode = (inCluster) => (inCluster ? " on this node" : "");
+
+/** The clients of a group or a service: "3 sticks, 1 connection". */
+export function clientCounts({ sticks, connections }, inCluster) {
+  return `${counted(sticks, "stick")}, ${counted(connections, "connection")}${onThisNode(inCluster)}`;
+}
+
+/** What is left of a draining group. A cluster node learns of other nodes' connections with a delay. */
+export function drainingSentence(draining, inCluster) {
+  const [sticks, connections] = [counted(draining.sticks, "stick"), counted(draining.connections, "connection")];
+  const left = inCluster ? `${sticks} left, ${connections} on this node` : `${sticks}, ${connections} left`;
   const limit = draining.drained_in_at_most_seconds;
   if (draining.sticks === 0 && draining.connections === 0) {
-    return "nothing left";
+    return `nothing left${onThisNode(inCluster)}`;
+  }
+  if (draining.held_elsewhere) {
+    return `${left}, and some on other nodes`;
   }
   if (limit === null) {
     return `${left}, no time limit while connections stay open`;
   }
-  return `${left}, empty in ${duration(Math.ceil(limit))} if no client returns`;
+  const proviso = inCluster ? " or is connected to another node" : "";
+  return `${left}, empty in ${duration(Math.ceil(limit))} if no client returns${proviso}`;
 }
 
 /** `[21, 22, 23, 80]` as "21–23, 80". */

@@ -1,7 +1,7 @@
 // One group as a card or a row: status, reason, clients, targets and health checks.
 
-import { el, syncChildren, mark, setText, setAttribute, setMark, show } from "./dom.js";
-import { bytes, change, clock, count, counted, drainingSentence, duration, rate } from "./format.js";
+import { el, syncChildren, mark, setSentence, setText, setAttribute, setMark, show } from "./dom.js";
+import { bytes, change, clientCounts, clock, count, counted, drainingSentence, duration, onThisNode, rate } from "./format.js";
 import { Chart } from "./chart.js";
 import { checkView } from "./checks.js";
 import { Rate, Series } from "./series.js";
@@ -53,9 +53,15 @@ export function rowView({ group: { id } }) {
       setText(title, titleOf(group));
       setText(status, stateOf(group));
       setText(reason, reasonOf(group) || roleOf(group));
-      setText(clients, `${counted(group.sticks, "stick")}, ${counted(group.connections, "connection")}`);
+      setText(clients, clientCounts(group, entry.inCluster));
       showCard(entry);
-      element.ontoggle = () => showCard(entry);
+      element.ontoggle = () => {
+        showCard(entry);
+        // The card may have opened below the edge of the list's scroll box.
+        if (element.open) {
+          element.scrollIntoView({ block: "nearest" });
+        }
+      };
     },
   };
 }
@@ -66,7 +72,7 @@ export function cardView({ group }) {
   const series = { connections: new Series(), sticks: new Series(), in: new Rate(), out: new Rate() };
   return {
     element: part.card,
-    update({ now, group, since }) {
+    update({ now, group, since, inCluster }) {
       // The filter shows the same values again, which would leave a gap in the rates.
       if (series.sticks.points.at(-1)?.time === now) {
         return;
@@ -75,7 +81,7 @@ export function cardView({ group }) {
       series.sticks.add(now, group.sticks);
       series.in.count(now, group.bytes_in);
       series.out.count(now, group.bytes_out);
-      showState(part, group, since);
+      showState(part, group, since, inCluster);
       showFigures(part, series, group);
       part.chart.draw(now, [series.connections], (most) => counted(most, "connection"));
       syncChildren(part.targets, targetLines(group.targets, group.targets_left_out), (line) => line.key, targetView);
@@ -111,7 +117,7 @@ function reasonOf(group) {
   return group.reason || (group.failing ? "its server has failed clients in the last minute" : checkWarningOf(group));
 }
 
-function showState(part, group, since) {
+function showState(part, group, since, inCluster) {
   const level = levelOf(group);
   setAttribute(part.card, "data-status", group.status);
   setAttribute(part.card, "data-level", level);
@@ -122,8 +128,8 @@ function showState(part, group, since) {
   const why = [reasonOf(group), began, roleOf(group)].filter(Boolean);
   setText(part.reason, why.join(" · "));
   show(part.reason, why.length > 0);
-  const progress = progressOf(group);
-  setText(part.progress, progress);
+  const progress = progressOf(group, inCluster);
+  setSentence(part.progress, progress);
   show(part.progress, progress !== "");
 }
 
@@ -133,28 +139,34 @@ function roleOf({ backup, weight }) {
 }
 
 /** What happens to the clients of a group that is failing or not Up. */
-function progressOf(group) {
+function progressOf(group, inCluster) {
   const { status, failing, draining, drained, sticks, connections } = group;
   if (drained && (!failing || group.out_on_purpose)) {
-    return drainedSentence(group);
+    return drainedSentence(group, inCluster);
   }
   if (failing) {
     return { Up: "Its clients stay", Draining: "It gets no new clients", Disabled: "It gets no clients" }[status];
   }
   if (draining !== null) {
-    return `Draining for ${duration(draining.for_seconds)}: ${drainingSentence(draining)}`;
+    const age = draining.may_be_older ? "" : ` for ${duration(draining.for_seconds)}`;
+    return `Draining${age}: ${drainingSentence(draining, inCluster)}`;
   }
   if (status !== "Disabled") {
     return "";
   }
-  const open = `${counted(connections, "connection")} still open`;
+  const open = `${counted(connections, "connection")} still open${onThisNode(inCluster)}`;
   return `${open}; ${counted(sticks, "stick")} will get another group at the next connection`;
 }
 
 /** Other groups and other nodes may still use the server of a group that has no clients here. */
-function drainedSentence({ server_unused: isUnused, server_used_by: other }) {
+function drainedSentence({ id, label, server_unused: isUnused, server_used_by: other }, inCluster) {
   if (isUnused) {
     return "Drained: no client is left, the server may be switched off";
+  }
+  if (inCluster && other === null) {
+    // A label such as "1 (birch)" is no word for a shell.
+    const word = /^\w[\w./:-]*$/.test(label) ? label : id;
+    return `This group has no client left on this node. To ask all nodes, run \`tcpffee drain ${word} --wait\``;
   }
   const rest = other === null ? "the server may still have others" : `group ${other} uses the server`;
   return `This group has no client left on this node, but ${rest}`;

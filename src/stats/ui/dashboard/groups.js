@@ -25,10 +25,10 @@ export function startGroups() {
 }
 
 /** Shows the groups as read at `now`. `since` has the time when each status began, by group id. */
-export function showGroups(now, groups, since) {
+export function showGroups(now, groups, since, inCluster) {
   const rank = (group) => (isWell(group) ? STATES.length : STATES.indexOf(stateOf(group)));
   const sorted = [...groups].sort((a, b) => rank(a) - rank(b) || collator.compare(a.label, b.label));
-  entries = sorted.map((group) => ({ now, group, since: since.get(group.id) ?? null }));
+  entries = sorted.map((group) => ({ now, group, since: since.get(group.id) ?? null, inCluster }));
   showList();
 }
 

@@ -40,6 +40,7 @@ async function refresh() {
     cluster = { raft: await get("api/v1/raft"), ...await get("api/v1/peers") };
     events = await get("api/v1/events");
   }
+  const inCluster = overview.node !== null;
   document.body.toggleAttribute("data-witness", overview.witness);
   showTotals(now, overview);
   showProcess(now, overview, services);
@@ -47,9 +48,9 @@ async function refresh() {
     groups = pages.flat();
     groupRounds = Math.min(pages.length, MAX_GROUP_ROUNDS);
     setGroupNames(groups);
-    showGroups(now, groups, statusTimes(events.events, groups));
+    showGroups(now, groups, statusTimes(events.events, groups), inCluster);
   }
-  showServices(services, groups);
+  showServices(services, groups, inCluster);
   showFailures(failures, searchFor);
   showEvents(events);
   if (cluster !== null) {

@@ -1,7 +1,7 @@
 // The search. It explains what happens to one client, or lists the sticks and connections of a network.
 
 import { RequestError, get } from "./api.js";
-import { byId, el, focusOn, mark, setMark, setText, show } from "./dom.js";
+import { byId, el, focusOn, mark, setMark, setSentence, setText, show } from "./dom.js";
 import { failureList } from "./failures.js";
 import { bytes, clock, count, counted, duration, serviceTitle } from "./format.js";
 
@@ -20,6 +20,7 @@ const OUTCOMES = {
   refused: ["bad", "Refused"],
 };
 const NEW_CLIENT = ["unknown", "Would be served"];
+const MISTYPED_ADDRESS = ["warning", "Unknown key"];
 
 let search = null;
 let labels = new Map();
@@ -84,13 +85,16 @@ function offerMore(hasMore) {
 }
 
 async function explain({ text }) {
-  const { client, notes, services } = await get(`api/v1/explain?client=${encodeURIComponent(text)}`);
-  return { state: `Client ${client}`, parts: [...notes.map(sentence), ...services.map(explanation)] };
+  const answer = await get(`api/v1/explain?client=${encodeURIComponent(text)}`);
+  const ifNew = answer.resembles_address ? MISTYPED_ADDRESS : NEW_CLIENT;
+  const services = answer.services.map((service) => explanation(service, ifNew));
+  return { state: `Client ${answer.client}`, parts: [...answer.notes.map(sentence), ...services] };
 }
 
-function explanation({ service, ports, outcome, now, sticks, failures, history, advice, connections, connections_left_out: leftOut }) {
+/** `ifNew` is the level and the word for a client that is unknown, and would be served. */
+function explanation({ service, ports, outcome, now, sticks, failures, history, advice, connections, connections_left_out: leftOut }, ifNew) {
   const isNew = [sticks, connections, failures, history].every((list) => list.length === 0);
-  const [level, word] = isNew && outcome === "served" ? NEW_CLIENT : OUTCOMES[outcome];
+  const [level, word] = isNew && outcome === "served" ? ifNew : OUTCOMES[outcome];
   const sign = mark();
   setMark(sign, level);
   const badge = el("span", { class: "badge" }, sign, word);
@@ -100,7 +104,7 @@ function explanation({ service, ports, outcome, now, sticks, failures, history, 
     element.append(el("h4", {}, "What to do"), ...advice.map(sentence));
   }
   if (history.length > 0) {
-    const left = ({ time, key, group, cause }) => el("p", {}, `${new Date(time).toLocaleString()}: ${key} left ${group}: ${cause}`);
+    const left = ({ time, key, group, cause }) => el("p", {}, `${clock(new Date(time))}: ${key} left ${group}: ${cause}`);
     element.append(el("h4", {}, "Earlier groups"), ...history.map(left));
   }
   if (failures.length > 0) {
@@ -112,7 +116,9 @@ function explanation({ service, ports, outcome, now, sticks, failures, history, 
 
 /** A sentence of the API, which has commands in backticks. */
 function sentence(text) {
-  return el("p", {}, ...text.split(/`([^`]+)`/).map((part, at) => (at % 2 === 1 ? el("code", {}, part) : part)));
+  const element = el("p");
+  setSentence(element, text);
+  return element;
 }
 
 /** Reads pages of sticks until one has entries, and the open connections. */

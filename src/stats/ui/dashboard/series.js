@@ -4,15 +4,6 @@ import { clock } from "./format.js";
 
 /** How long values are kept. */
 const WINDOW_MS = 5 * 60 * 1000;
-/** The shortest time that a chart shows, on a page that was just opened. */
-const LEAST_WINDOW_MS = 60 * 1000;
-
-const opened = Date.now();
-
-/** The time that the charts show. */
-export function shownWindow(now) {
-  return Math.min(WINDOW_MS, Math.max(LEAST_WINDOW_MS, now - opened));
-}
 
 /** Names the time that values from `start` on cover. The page has none from before it was opened. */
 export function coveredTime(start, now) {

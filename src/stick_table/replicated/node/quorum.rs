@@ -137,6 +137,12 @@ impl Quorum {
         self.seen.locked().unanswered_for(now)
     }
 
+    /// Returns how long this node has had no lease, counted at most from the start or the last pause
+    /// of the process.
+    pub fn without_lease_for(&self, now: Millis) -> Duration {
+        now.since(self.seen.locked().leased_at)
+    }
+
     /// Returns when the last answered proposal was sent, and when its answer arrived.
     pub fn last_answer(&self) -> (Millis, Millis) {
         self.seen.locked().last_answer

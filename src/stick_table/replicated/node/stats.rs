@@ -122,6 +122,8 @@ impl Latency {
 pub struct NodeStats {
     /// Whether the node has a lease, which allows it to route clients by its own copy of the table.
     pub has_lease: bool,
+    /// The time since the last tick at which the node had a lease.
+    pub without_lease_for: Duration,
     /// Whether this process's configuration is in the log.
     pub is_stated: bool,
     /// Whether `no_quorum` applies, normally because no leader has answered for `no_quorum_after`.
@@ -171,6 +173,10 @@ impl Node {
         let rejection = self.cx.rejection.load();
         NodeStats {
             has_lease: self.cx.has_lease(),
+            without_lease_for: self
+                .cx
+                .quorum
+                .without_lease_for(self.cx.runtime.running_time()),
             is_stated: self.cx.registration.is_stated(),
             has_lost_quorum: self.cx.phase_now().has_lost_quorum(),
             rejected: rejection

@@ -105,7 +105,9 @@ fn the_last_entry_of_each_group_is_found_or_nothing_is_reported() {
     let replica = &log.state.entries.replica;
     let groups: BTreeSet<StickId> = [StickId(1), StickId(2), StickId(3)].into();
     let last = replica.last_remaining(&groups, 100_000, NOW);
-    let left: Vec<u64> = last.values().map(|left| left.as_millis() as u64).collect();
+    let left: Vec<u64> = last.values().map(|it| it.left.as_millis() as u64).collect();
     assert_eq!(left, [EXPIRATION - 1000, EXPIRATION, 0]);
+    let holders = Vec::from_iter(last.values().map(|it| it.holders));
+    assert_eq!(holders, [0, replica.bit_of(A), 0]);
     assert!(replica.last_remaining(&groups, 0, NOW).is_empty());
 }

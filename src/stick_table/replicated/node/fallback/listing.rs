@@ -2,11 +2,10 @@
 //! listing shows the replica's remaining sticks first, then those of the fallback table.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use super::Fallback;
 use crate::groups::StickId;
-use crate::stick_table::listing::{EntryView, Sharded};
+use crate::stick_table::listing::{EntryView, RemainingSticks, Sharded};
 use crate::stick_table::replicated::node::records::LocalEntry;
 
 use crate::stick_table::store::SHARDS;
@@ -115,9 +114,12 @@ impl Fallback {
         groups: &BTreeSet<StickId>,
         most_slots: usize,
         now: Millis,
-    ) -> BTreeMap<StickId, Duration> {
+    ) -> BTreeMap<StickId, RemainingSticks> {
         if !self.cx.phase.get().is_alone() {
-            return self.cx.replica.last_remaining(groups, most_slots, now);
+            let own = self.cx.replica.bit_of(self.cx.identity.node);
+            let mut last = self.cx.replica.last_remaining(groups, most_slots, now);
+            last.values_mut().for_each(|it| it.holders &= !own);
+            return last;
         }
         let mut last = self.table.last_remaining(groups, most_slots, now);
         self.cx.with_groups(|groups| {
@@ -125,7 +127,7 @@ impl Fallback {
                 let of_replica = groups
                     .by_stick_id(id)
                     .map(|it| self.replica_left(it.settings.service.expiration));
-                *last = of_replica.unwrap_or_default().max(*last);
+                last.left = of_replica.unwrap_or_default().max(last.left);
             }
         });
         last
