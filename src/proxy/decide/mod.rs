@@ -4,6 +4,7 @@
 
 pub mod failover; // chooses what follows a failed connect
 pub mod flow; // decides whether a UDP session stays with its server
+pub mod reception; // decides whether a TCP server has served a connection or hung up
 pub mod silence; // decides whether a server that fails its checks has stopped responding
 pub mod stay; // decides whether a disable or drain ends a connected session
 

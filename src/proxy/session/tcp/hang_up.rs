@@ -1,8 +1,5 @@
-//! Detects a *hang-up*: the server closes first, at once, and without a byte. A container's published
+//! Acts on a *hang-up*: the server closes first, at once, and without a byte. A container's published
 //! port does that while the program behind it is gone, so connects and TCP checks still succeed.
-//!
-//! A server that closes its sending side at once and only receives looks the same until it has acknowledged
-//! later data, so a client with one short message may lose its stick.
 //!
 //! Some servers confirm a message by closing. Their clients keep their sticks once all servers have done so.
 
@@ -15,7 +12,9 @@ use super::relay::KEEPALIVE_AFTER;
 use super::{Stage, Tcp};
 use crate::logging::RateLimit;
 use crate::proxy::End;
-use crate::proxy::session::{Session, Side, State};
+pub(super) use crate::proxy::decide::reception::Reception;
+use crate::proxy::decide::reception::{Finding, Watched};
+use crate::proxy::session::{Session, State};
 use crate::proxy::worker::Context;
 use crate::stick_table::StickTable;
 use crate::stick_table::{EntryRef, first_choice};
@@ -23,25 +22,8 @@ use crate::stick_table::{EntryRef, first_choice};
 /// The age of a connection until which a close by the server can be a hang-up. The connection's timer
 /// fires at this age anyway.
 const AT_ONCE: Duration = KEEPALIVE_AFTER;
-/// A server that has acknowledged more bytes than this has read some of them.
-const RECEIVE_BUFFER: u64 = 256 * 1024;
 
 static HANGS_UP: RateLimit = RateLimit::new();
-
-/// What a connection has shown so far about its server.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum Reception {
-    /// The server has neither served the connection nor hung up yet.
-    Unknown,
-    /// The server has hung up, unless it has closed only its sending side. `sent` has the low bits
-    /// of the number of bytes that it had been sent by then.
-    HungUp { sent: u16 },
-    /// The server has kept the connection open, but has sent no byte yet.
-    Unanswered,
-    /// The connection has nothing more to report about its server.
-    #[default]
-    Settled,
-}
 
 impl Session<Tcp> {
     /// Reports to the target whether the server has served this connection or hung up, as soon as
@@ -54,71 +36,58 @@ impl Session<Tcp> {
             return;
         };
         let is_answered = self.transport.to_client.bytes > 0;
-        if relay.reception == Reception::Settled
-            || (relay.reception == Reception::Unanswered && !is_answered)
-        {
+        if !relay.reception.may_change(is_answered) {
             return;
         }
         let (Some(upstream), Some(server)) = (self.upstream(&self.view), &self.target) else {
             return;
         };
-        let (misses, sent) = (
-            &upstream.target.state.misses,
-            self.transport.to_target.bytes,
-        );
-        let has_closed_first = match relay.first_finished {
-            Some(Side::Client) => false,
-            _ if end == Some(End::TargetReset) => true,
-            Some(Side::Target) => !misses.only_receives.load(Ordering::Relaxed),
-            None => false,
+        let misses = &upstream.target.state.misses;
+        let watched = Watched {
+            reception: relay.reception,
+            late: relay.connected + AT_ONCE,
+            sent: self.transport.to_target.bytes,
+            is_answered,
+            first_finished: relay.first_finished,
+            is_server_reset: server.is_reset,
+            only_receives: misses.only_receives.load(Ordering::Relaxed),
+            end,
         };
-        let late = relay.connected + AT_ONCE;
-        let next = if let Reception::HungUp { sent: before } = relay.reception {
-            // A closed socket would answer further bytes with a reset.
-            let unacknowledged = u64::from(server.unacknowledged_bytes());
-            let keeps_receiving = sent > unacknowledged + RECEIVE_BUFFER
-                || (sent as u16 != before
-                    && unacknowledged == 0
-                    && getpeername(&server.socket).is_ok());
-            if server.is_reset || !keeps_receiving {
-                if end.is_some() {
-                    self.release_new_stick(cx);
-                }
-                return;
-            }
-            misses.only_receives.store(true, Ordering::Relaxed);
-            misses.clear();
-            Reception::Settled
-        } else if is_answered {
-            misses.note_first_byte();
-            upstream.group.note_answer();
-            Reception::Settled
-        } else if has_closed_first && cx.now < late {
-            if upstream.group.note_hang_up(self.listened(), self.miss(cx))
-                && let Some(left_out) = HANGS_UP.admit(cx.now)
-            {
-                log::warn!(
-                    "group {} accepts connections at {}, and closes them without a byte{left_out}",
-                    upstream.group.settings.handle(),
-                    upstream.target.configured
-                );
-            }
-            // If the servers of this port may only receive, keep the stick until the connection ends.
-            if end.is_some() || self.does_any_server_answer() {
-                self.release_new_stick(cx);
-            }
-            Reception::HungUp { sent: sent as u16 }
-        } else if cx.now >= late {
-            misses.clear();
-            Reception::Unanswered
-        } else if sent > 0 && matches!(end, Some(End::ClientFinished | End::TargetFinished)) {
-            misses.note_short_upload(cx.now);
-            Reception::Settled
-        } else {
+        let unacknowledged = || server.unacknowledged_bytes().into();
+        let is_connected = || getpeername(&server.socket).is_ok();
+        let Some(finding) = watched.judge(cx.now, unacknowledged, is_connected) else {
             return;
         };
+        match finding {
+            Finding::Answered => {
+                misses.note_first_byte();
+                upstream.group.note_answer();
+            }
+            Finding::KeptOpen => misses.clear(),
+            Finding::ShortUpload => misses.note_short_upload(cx.now),
+            Finding::OnlyReceives => {
+                misses.only_receives.store(true, Ordering::Relaxed);
+                misses.clear();
+            }
+            Finding::HungUp => {
+                if upstream.group.note_hang_up(self.listened(), self.miss(cx))
+                    && let Some(left_out) = HANGS_UP.admit(cx.now)
+                {
+                    log::warn!(
+                        "group {} accepts connections at {}, and closes them without a byte{left_out}",
+                        upstream.group.settings.handle(),
+                        upstream.target.configured
+                    );
+                }
+                // If the servers of this port may only receive, keep the stick until the connection ends.
+                if end.is_some() || self.does_any_server_answer() {
+                    self.release_new_stick(cx);
+                }
+            }
+            Finding::EndedAfterHangUp => self.release_new_stick(cx),
+        }
         if let State::Own(Stage::Relaying(relay)) = &mut self.state {
-            relay.reception = next;
+            relay.reception = watched.reception_after(finding);
         }
     }
 
