@@ -12,7 +12,7 @@ use crate::groups::{Group, Groups, StickId};
 use crate::net::address::Port;
 use crate::stick_table::tests::fixtures::{self, OTHER_PORT, PORT};
 use crate::stick_table::{Assignment, Route, StickTable};
-use crate::stick_table::{Client, KeyRef, Permit, RouteRequest, Standing, Ticket};
+use crate::stick_table::{Client, HangUp, KeyRef, Permit, RouteRequest, Standing, Ticket};
 use crate::util::clock::Millis;
 
 /// How many times a connection may look up its group again because its stick changed during the
@@ -260,6 +260,20 @@ impl World {
         }
     }
 
+    /// Makes one connection of the client `key`, on which the server hangs up. Returns that server.
+    pub fn meet_hang_up(&mut self, host: usize, key: u32, hang_up: HangUp) -> Server {
+        let token = self.next_token;
+        let server = self.open(host, key);
+        let (now, host) = (self.clock(host), &mut self.hosts[host]);
+        if let Some(Connection::Open { answer, visit, .. }) = host.connections.remove(&token) {
+            if !host.node.hung_up(answer.stick, hang_up, now) {
+                host.node.closed_empty(answer.stick, now);
+            }
+            self.history.ended(visit, self.now);
+        }
+        server
+    }
+
     /// Starts a UDP session on a node. The server does not reply for `lasts_ms`; it then replies if
     /// `is_answered` is set, and otherwise the session ends.
     pub fn send(&mut self, host: usize, key: u32, lasts_ms: u64, is_answered: bool) {
@@ -464,7 +478,7 @@ impl World {
                 ..
             } if probe.is_silent => host.node.abandoned(answer.stick, now),
             Connection::Open { answer, visit, .. } => {
-                if !(self.odds.hangs_up && host.node.hung_up(answer.stick, now)) {
+                if !(self.odds.hangs_up && host.node.hung_up(answer.stick, HangUp::Failure, now)) {
                     host.node.closed(answer.stick, now);
                 }
                 // If the node is cut off, record that moment as the end, because the cluster has

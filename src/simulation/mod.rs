@@ -28,6 +28,7 @@ pub(crate) mod world; // the simulated cluster: Raft log, leader and time
 
 // The following modules contain the tests.
 mod differing_files; // the nodes' files list different servers
+mod hang_ups; // sticks that were kept although their servers hung up
 mod lacking_nodes; // a listed node has never started, or the Raft store of a node is replaced
 mod lone_nodes; // lossy links, slow disks, commands and failovers behind a virtual IP
 mod old_holds; // the holds of a node that serves alone because its link flaps

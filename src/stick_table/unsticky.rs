@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::balance::Balancer;
 use super::{
-    ClientIp, EntryRef, GroupPast, KeyRef, Position, Refusal, RouteRequest, Silence, Stale,
+    ClientIp, EntryRef, GroupPast, HangUp, KeyRef, Position, Refusal, RouteRequest, Silence, Stale,
     Standing, UsedEntry,
 };
 use crate::groups::{Groups, StickId};
@@ -141,8 +141,9 @@ impl StickTable for Sticks {
         self.of(entry).inspect(|it| it.closed_empty(entry, now));
     }
 
-    fn hung_up(&self, entry: EntryRef, now: Millis) -> bool {
-        self.of(entry).is_some_and(|it| it.hung_up(entry, now))
+    fn hung_up(&self, entry: EntryRef, hang_up: HangUp, now: Millis) -> bool {
+        self.of(entry)
+            .is_some_and(|it| it.hung_up(entry, hang_up, now))
     }
 
     fn share_activity(&self, entry: EntryRef, at: Millis) -> Millis {

@@ -4,13 +4,14 @@ use std::io::Write;
 
 use crate::layouts::*;
 use crate::support::backend::Conn;
-use crate::support::client;
+use crate::support::{client, eventually};
 
 in_both_layouts! {
     servers_that_confirm_by_closing_keep_their_clients,
     a_client_passes_two_dead_servers_before_any_server_has_answered,
     hang_ups_of_all_servers_release_sticks_if_one_has_ever_answered,
     the_only_first_choice_keeps_no_client_by_closing,
+    sticks_that_were_kept_for_closes_count_as_new_once_a_server_answers,
 }
 
 const THREE: &str = "ports = [5290, 5291]\nbalance = 'round-robin'\nservers = ['$0', '$1', '$2']";
@@ -77,4 +78,24 @@ fn the_only_first_choice_keeps_no_client_by_closing(mut site: Site) {
         assert_eq!(send(&site, client, "record"), "-");
         site.wait_sticks(0);
     }
+}
+
+fn sticks_that_were_kept_for_closes_count_as_new_once_a_server_answers(mut site: Site) {
+    let _servers = [0, 1, 2].map(|it| site.server(it, &[PORT, SECOND], confirm));
+    site.start(THREE);
+    for client in [0, 0, 0, 1, 2] {
+        assert_eq!(send(&site, client, "record"), "-");
+    }
+    site.wait_sticks(3);
+    // This exchange is the port's first answer, and shows that the server of client 1 works.
+    let server = send(&site, 1, "greet");
+    assert_ne!(server, "-");
+    eventually("only client 1 has a stick", || {
+        for client in 0..3 {
+            assert_eq!(send(&site, client, "record"), "-");
+        }
+        site.page("stick_table")["entries"][1].is_null()
+    });
+    site.wait_sticks(1);
+    assert_eq!(site.ask(1, SECOND), server);
 }

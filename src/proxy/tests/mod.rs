@@ -121,7 +121,7 @@ impl StickTable for LateTable {
     fn knows_address(&self, _: ClientIp) -> bool {
         false
     }
-    fn hung_up(&self, _: EntryRef, _: Millis) -> bool {
+    fn hung_up(&self, _: EntryRef, _: crate::stick_table::HangUp, _: Millis) -> bool {
         false
     }
     fn standing(&self, _: EntryRef, _: KeyRef<'_>, _: StickId) -> Standing {

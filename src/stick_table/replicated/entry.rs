@@ -7,6 +7,7 @@ use tcpffee_raft::ids::{Index, LogTime};
 use crate::groups::StickId;
 use crate::stick_table::listing::{ListedEntry, Moment};
 use crate::stick_table::replicated::capability::Capability;
+use crate::stick_table::replicated::notes::LocalNotes;
 use crate::stick_table::store::StoredEntry;
 use crate::stick_table::{ClientIp, KeyRef, Visits};
 
@@ -82,9 +83,7 @@ pub(in crate::stick_table) struct Entry {
     /// as the number of its bit in `nodes`. That bit is always set, and no other member may move
     /// the stick to another group. Afterwards, only the value [`USE_UNKNOWN`] has a meaning.
     pub maker: u8,
-    /// A tag that shows which snapshot restore wrote this stick, or 0 if the log created it. A
-    /// restore uses the tag to find the sticks that its snapshot lacks.
-    pub restored: u8,
+    pub notes: LocalNotes,
 }
 
 const _: () = assert!(size_of::<Entry>() == 80);
@@ -103,7 +102,7 @@ impl StoredEntry for Entry {
             state: EntryState::Free,
             visits: Visits::Regular,
             maker: 0,
-            restored: 0,
+            notes: LocalNotes::default(),
         }
     }
 
@@ -240,7 +239,21 @@ impl Entry {
     pub fn note_exchange(&mut self) {
         self.note_answer();
         self.visits = self.visits.exchanged();
+        self.notes.set_tolerated(false);
         self.cancel_eviction();
+    }
+
+    /// Records that a new stick was kept despite a hang-up, because its servers seem to confirm by closing.
+    pub fn note_tolerated(&mut self) {
+        self.note_answer();
+        if !self.is_just_served() {
+            self.notes.set_tolerated(true);
+        }
+    }
+
+    /// Returns whether the rank of a new stick shows that its server has served the client.
+    pub fn is_just_served(&self) -> bool {
+        matches!(self.visits, Visits::Once | Visits::Twice)
     }
 
     /// Records that a UDP session of the client has delivered datagrams, but the server has not

@@ -70,6 +70,9 @@ impl Flags {
     pub const UNPROVEN: u8 = 2;
     /// The stick came from another node of a cluster, and this node has not used or changed it since.
     pub const COPY: u8 = 4;
+    /// The stick was kept only because its servers seemed to confirm by closing, and has carried no
+    /// exchange since.
+    pub const TOLERATED: u8 = 8;
 
     pub fn has(self, flag: u8) -> bool {
         self.0 & flag != 0

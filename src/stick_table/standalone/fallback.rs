@@ -26,6 +26,8 @@ pub(crate) struct Use {
     /// Whether no connection has been established with the stick, so that it may still move.
     pub is_provisional: bool,
     pub is_copy: bool,
+    /// Whether the stick was kept only because its servers seemed to confirm by closing.
+    pub is_tolerated: bool,
 }
 
 impl Table {
@@ -52,6 +54,14 @@ impl Table {
         if let Some(slot) = shard.store.find(ip_hash, key) {
             let entry = &mut shard.store[slot];
             entry.flags.set(Flags::COPY, entry.open == 0);
+        }
+    }
+
+    /// Marks the client's stick as kept only because its servers seemed to confirm by closing.
+    pub(in crate::stick_table) fn mark_as_tolerated(&self, key: KeyRef<'_>) {
+        let (mut shard, ip_hash) = self.lock_address(key.ip);
+        if let Some(slot) = shard.store.find(ip_hash, key) {
+            shard.store[slot].flags.set(Flags::TOLERATED, true);
         }
     }
 
@@ -142,5 +152,6 @@ fn use_at(shard: &Shard, slot: u32, now: Millis) -> Use {
         has_expired: !entry.is_valid(now, &shard.settings.expirations),
         is_provisional: entry.state != EntryState::Active,
         is_copy: entry.flags.has(Flags::COPY),
+        is_tolerated: entry.flags.has(Flags::TOLERATED),
     }
 }

@@ -44,7 +44,7 @@ use super::counts::{Counts, GroupCounts};
 use super::listing::{ListedEntry, Moment, Shard as _, Sharded};
 use super::store::{KeyHasher, SHARDS, StoredEntry, shard_of};
 use super::{
-    Client, ClientIp, EntryRef, Expirations, KeyRef, Refusal, RouteRequest, Silence, Stale,
+    Client, ClientIp, EntryRef, Expirations, HangUp, KeyRef, Refusal, RouteRequest, Silence, Stale,
     Standing, UsedEntry, Visits,
 };
 use crate::stick_table::history::Cause;
@@ -615,14 +615,23 @@ impl StickTable for Table {
         }
     }
 
-    fn hung_up(&self, entry: EntryRef, now: Millis) -> bool {
+    fn hung_up(&self, entry: EntryRef, hang_up: HangUp, now: Millis) -> bool {
         let Some(mut shard) = self.shard_of(entry) else {
             return false;
         };
-        let is_unproven = |&slot: &u32| shard.store[slot].flags.has(Flags::UNPROVEN);
-        let Some(slot) = shard.current(entry).filter(is_unproven) else {
+        let Some(slot) = shard.current(entry) else {
             return false;
         };
+        let flags = &mut shard.store[slot].flags;
+        let is_new = flags.has(Flags::UNPROVEN)
+            || (hang_up == HangUp::Failure && flags.has(Flags::TOLERATED));
+        if !is_new {
+            return false;
+        }
+        if hang_up == HangUp::Confirmation {
+            flags.set(Flags::TOLERATED, true);
+            return false;
+        }
         let (now, stick) = (shard.advance(now), &shard.store[slot]);
         if stick.open + stick.connecting == 1 {
             stick.note_left(Cause::HungUp);

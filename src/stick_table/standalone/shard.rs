@@ -170,6 +170,7 @@ impl Shard {
         entry.version = version;
         entry.state = EntryState::Provisional;
         entry.flags.set(Flags::UNPROVEN, true);
+        entry.flags.set(Flags::TOLERATED, false);
         entry.open = 0;
         entry.connecting = 1;
         entry.last_activity = now;
@@ -247,9 +248,11 @@ impl Shard {
     /// Raises the client's eviction rank, because an open connection has carried data in both
     /// directions.
     pub fn note_exchange(&mut self, slot: u32) {
-        let entry = &self.store[slot];
+        let entry = &mut self.store[slot];
         if entry.open > 0 {
-            self.set_visits(slot, entry.visits.exchanged());
+            entry.flags.set(Flags::TOLERATED, false);
+            let visits = entry.visits.exchanged();
+            self.set_visits(slot, visits);
             self.queue_for_journal(slot);
         }
     }

@@ -2,6 +2,7 @@
 //! port does that while the program behind it is gone, so connects and TCP checks still succeed.
 //!
 //! Some servers confirm a message by closing. Their clients keep their sticks once all servers have done so.
+//! At a boot, published ports look the same. So those sticks count as new again once any server has answered.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -17,7 +18,7 @@ use crate::proxy::decide::reception::{Finding, Watched};
 use crate::proxy::session::{Session, State};
 use crate::proxy::worker::Context;
 use crate::stick_table::StickTable;
-use crate::stick_table::{EntryRef, first_choice};
+use crate::stick_table::{EntryRef, HangUp, first_choice};
 
 /// The age of a connection until which a close by the server can be a hang-up. The connection's timer
 /// fires at this age anyway.
@@ -81,10 +82,10 @@ impl Session<Tcp> {
                 }
                 // If the servers of this port may only receive, keep the stick until the connection ends.
                 if end.is_some() || self.does_any_server_answer() {
-                    self.release_new_stick(cx);
+                    self.report_hang_up(cx);
                 }
             }
-            Finding::EndedAfterHangUp => self.release_new_stick(cx),
+            Finding::EndedAfterHangUp => self.report_hang_up(cx),
         }
         if let State::Own(Stage::Relaying(relay)) = &mut self.state {
             relay.reception = watched.reception_after(finding);
@@ -97,13 +98,9 @@ impl Session<Tcp> {
         targets.any(|it| it.state.misses.has_answered.load(Ordering::Relaxed))
     }
 
-    /// Returns whether the servers of this port seem to confirm by closing: none has ever answered, and
-    /// every other first choice for this client has hung up since it last served. A service's only
-    /// server proves nothing.
-    fn do_servers_confirm_by_closing(&self) -> bool {
-        if self.does_any_server_answer() {
-            return false;
-        }
+    /// Returns whether every other first choice for this client has hung up since it last served. A
+    /// service's only server proves nothing.
+    fn do_all_others_hang_up(&self) -> bool {
         let (port, own) = (self.listened(), self.assignment.map(|it| it.group));
         let mut others = first_choice(&self.view.groups, port, self.key());
         others.retain(|it| Some(it.stick_id) != own);
@@ -111,14 +108,22 @@ impl Session<Tcp> {
         !others.is_empty() && targets.all(|it| it.is_some_and(|it| it.state.misses.has_any()))
     }
 
-    /// Removes a new stick that has had nothing but hang-ups, so that the client's next connection can
-    /// get another group. The stick of `key = "everybody"` stays: only checks may move all clients.
-    fn release_new_stick(&mut self, cx: &Context) {
-        if !self.key().ip.is_everybody()
-            && !self.is_silent()
-            && !self.do_servers_confirm_by_closing()
-            && let Some(assignment) = self.assignment.as_mut()
-            && cx.shared.sticks.hung_up(assignment.stick, cx.now)
+    /// Reports a hang-up to the stick table. The table removes a new stick that has had nothing but
+    /// hang-ups, so that the client's next connection can get another group. The stick of
+    /// `key = "everybody"` stays: only checks may move all clients.
+    fn report_hang_up(&mut self, cx: &Context) {
+        if self.key().ip.is_everybody() || self.is_silent() {
+            return;
+        }
+        let hang_up = if self.does_any_server_answer() {
+            HangUp::Failure
+        } else if self.do_all_others_hang_up() {
+            HangUp::Confirmation
+        } else {
+            HangUp::Unclear
+        };
+        if let Some(assignment) = self.assignment.as_mut()
+            && cx.shared.sticks.hung_up(assignment.stick, hang_up, cx.now)
         {
             assignment.stick = EntryRef::NONE;
         }

@@ -124,6 +124,7 @@ impl Connections {
         shard.update_placed(slot);
         let entry = shard.entry_mut(slot)?;
         entry.is_movable = false;
+        entry.is_tolerated |= seen.notes.is_tolerated() && !entry.has_exchanged;
         entry.known_at = entry.known_at.max(applied);
         let visits = if seen.returned {
             Visits::Regular
@@ -180,14 +181,16 @@ impl Connections {
         if local.is_fallback() {
             return shard.remove_if_unused(entry.slot);
         }
-        let rises = is_exchange && local.visits < Visits::Twice;
-        // After the last connection, report at once in three cases: the client's eviction rank
-        // rises; the first connection is still unreported, so that one report covers it and frees
+        local.has_exchanged |= is_exchange;
+        let is_news = is_exchange
+            && (std::mem::take(&mut local.is_tolerated) || local.visits < Visits::Twice);
+        // After the last connection, report at once in three cases: the exchange is news for the
+        // log; the first connection is still unreported, so that one report covers it and frees
         // the record; or the log still counts open connections here, which keeps a full table from
         // evicting the stick.
         let is_urgent =
-            local.open == 0 && (rises || local.is_first_use_due || local.is_held_needlessly());
-        if rises {
+            local.open == 0 && (is_news || local.is_first_use_due || local.is_held_needlessly());
+        if is_news {
             self.reports.report_exchange(&mut shard, entry.slot);
         }
         if is_urgent {

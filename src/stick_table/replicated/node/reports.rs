@@ -321,7 +321,8 @@ impl Reports {
             Op::Renew {
                 key: key.clone(),
                 version,
-                activity: entry.activity,
+                // A connection from an upgrade has no activity yet, and 0 has another meaning.
+                activity: entry.activity.max(LogTime(1)),
             }
         } else if entry.has_sender || (is_unanswered || is_placing) && entry.connecting > 0 {
             Op::RenewUnanswered {

@@ -13,7 +13,7 @@ use tcpffee_raft::ids::LogTime;
 
 use super::operations::assigned;
 use super::{Now, Sender, TableState};
-use crate::stick_table::Key;
+use crate::stick_table::{Key, Visits};
 use crate::stick_table::listing::{ListedEntry, Shard as _, Sharded};
 use crate::stick_table::replicated::capability::Capability;
 use crate::stick_table::replicated::entry::{Entry, EntryState, USE_UNKNOWN, after};
@@ -85,6 +85,9 @@ impl TableState {
                 } else {
                     claimed.visits.max(entry.visits)
                 };
+                if claimed.visits >= Visits::Once {
+                    entry.notes.set_tolerated(false);
+                }
                 entry.activate();
                 entry.cancel_idle_check();
                 entry.serial = claimed.serial;

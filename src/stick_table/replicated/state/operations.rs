@@ -14,6 +14,7 @@ use crate::groups::StickId;
 use crate::stick_table::listing::{ListedEntry, Shard as _, Sharded};
 use crate::stick_table::replicated::capability::Capability;
 use crate::stick_table::replicated::entry::{Entry, EntryState, after, pause_before};
+use crate::stick_table::replicated::notes::LocalNotes;
 use crate::stick_table::replicated::ops::{AssignedEntry, ClientKey, Outcome, StickTableFull};
 use crate::stick_table::replicated::shard::Shard;
 use crate::stick_table::store::shard_of;
@@ -211,7 +212,7 @@ impl TableState {
             state: EntryState::Provisional,
             visits,
             maker: sender.slot,
-            restored: 0,
+            notes: LocalNotes::default(),
         }
     }
 
@@ -386,9 +387,8 @@ impl TableState {
             self.change_entry(key, version, false, |entry| {
                 if entry.state == EntryState::Active {
                     entry.end_holds(sender.bit, after(now.time, expiration_ms));
-                    // These ranks show that the server has just served the client through another node.
-                    let is_served = matches!(entry.visits, Visits::Once | Visits::Twice);
-                    if !entry.is_held() && !is_served {
+                    // The server may have served the client through another node.
+                    if !entry.is_held() && !entry.is_just_served() {
                         entry.start_idle_check(EntryState::Dropping, now.index);
                     }
                 }

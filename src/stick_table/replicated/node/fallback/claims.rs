@@ -339,6 +339,11 @@ impl Claims {
         };
         entry.may_be_unanswered = !used.visits.is_answered();
         entry.is_answered |= used.visits.is_answered();
+        if used.is_tolerated {
+            entry.is_tolerated = true;
+            self.proposer
+                .notify(Op::tolerated(used.key.clone(), given.version));
+        }
         // Report activity if the client was active after the `Op::Claim` was sent.
         if entry.open > 0 || used.active_at > claimed.active_at {
             entry.note_activity(self.cx.latest_time());

@@ -55,6 +55,9 @@ impl Fallback {
             let known = seen.and_then(|seen| self.replace_seen(&mut shard, key, seen));
             if let Some((group, visits)) = known {
                 table.add_known(key, group, visits, request.now);
+                if seen.is_some_and(|it| it.notes.is_tolerated()) {
+                    table.mark_as_tolerated(key);
+                }
             }
         }
         // Ignore any group in which the connection has already reserved room under
@@ -118,6 +121,9 @@ impl Fallback {
         }
         if let Some(entry) = shard.entry_mut(slot) {
             entry.count_in(table, &used, now);
+            if std::mem::take(&mut entry.is_tolerated) {
+                table.mark_as_tolerated(key);
+            }
         }
     }
 

@@ -4,6 +4,7 @@
 //! Connections of the same client share one lookup. If the log cannot answer yet, the lookup is
 //! deferred, and a later tick sends it again.
 
+mod hang_ups; // gives up a new stick whose server hangs up
 mod reassign; // finds another group for a connection that cannot use its group
 mod retries; // defers lookups, and later sends them again or answers them without the log
 

@@ -8,7 +8,7 @@
 //!   available, or if the server's address is no longer in DNS. A stick that all visitors of a site
 //!   share moves to a preferred group even with open connections.
 //! - A stick that never had an established connection is removed when its last connection attempt
-//!   ends. So is a stick whose server hangs up on the first connection.
+//!   ends.
 
 use tcpffee_raft::ids::{Index, LogTime};
 
@@ -274,41 +274,9 @@ impl Lookups {
         shard.remove_if_unused(stick.slot);
     }
 
-    /// Stops counting a connection of a new stick after a hang-up. If it was the last one, proposes
-    /// `Op::HungUp` to remove the stick. Returns `None`, and does nothing, if the stick is not new.
-    pub fn give_up_after_hang_up(&self, stick: EntryRef) -> Option<()> {
-        let mut shard = self.records.shard_of(stick)?;
-        let (key, entry) = shard.referenced(stick)?;
-        if !entry.is_unproven {
-            return None;
-        }
-        let (key, is_awaited) = (key.clone(), self.has_pending_lookup(&shard, stick.slot));
-        let entry = shard.referenced_mut(stick)?;
-        entry.open = entry.open.saturating_sub(1);
-        if entry.open + entry.connecting > 0 || is_awaited {
-            shard.mark_due(stick.slot);
-            return Some(());
-        }
-        entry.is_moving = true;
-        (entry.sent, entry.is_first_use_due) = (entry.activity, false);
-        self.proposer.push(QueuedOp {
-            op: Op::HungUp {
-                key: key.clone(),
-                version: entry.version,
-            },
-            purpose: Purpose::GiveUp {
-                key,
-                serial: entry.serial,
-            },
-        });
-        drop(shard);
-        self.proposer.propose_queued();
-        Some(())
-    }
-
     /// Returns whether a lookup is pending for the record in `slot`, or for the newest stick of the
     /// record's address. The records of one address are all in the same shard.
-    fn has_pending_lookup(&self, shard: &Shard, slot: u32) -> bool {
+    pub(super) fn has_pending_lookup(&self, shard: &Shard, slot: u32) -> bool {
         let Some(record) = shard.record(slot) else {
             return false;
         };

@@ -73,6 +73,11 @@ pub(in super::super) struct LocalEntry {
     pub is_first_use_due: bool,
     /// Whether the stick is new, and no connection has ended here except by a hang-up.
     pub is_unproven: bool,
+    /// Whether the replicas may note the stick as kept despite a hang-up. The next exchange must be
+    /// reported, which ends that note.
+    pub is_tolerated: bool,
+    /// Whether a connection that has carried data in both directions has ended here.
+    pub has_exchanged: bool,
     /// Whether this node has created the stick by `Op::Place`. Only this node treats such a stick as
     /// provisional, so `Op::Move` and `Op::GiveUp` have no effect on it.
     pub is_placed: bool,

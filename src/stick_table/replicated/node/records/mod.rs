@@ -354,6 +354,8 @@ impl Shard {
             visits: Visits::Connected,
             is_first_use_due: false,
             is_unproven: false,
+            is_tolerated: false,
+            has_exchanged: false,
             is_placed: false,
             hold: Hold::No,
             active_at: Millis(0),
