@@ -30,7 +30,7 @@ pub(crate) fn former_sticks(
         logged.retain(|it| !absence.has_ended(it.key.ip, &expirations));
     }
     // The log lacks the latest renewals if the node has crashed or served alone.
-    if absence.is_some() || alone.downtime.is_none() {
+    if absence.is_some() || alone.excused_downtime.is_none() {
         for stick in &mut logged {
             stick.remaining = Remaining::Full;
         }

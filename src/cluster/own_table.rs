@@ -52,7 +52,7 @@ impl OwnTable {
         let (path, shape) = files(parts.config, parts.environment);
         let mut absence = AbsenceFile::new(&path, Arc::new(RealDisk));
         let restored = save::load_sticks(&path, &shape, SystemTime::now())?;
-        absence.restore(node, restored.entries, restored.downtime);
+        absence.restore(node, restored.entries, restored.excused_downtime);
         let saver = TableSaver::start(
             Arc::clone(node.fallback().table()),
             &path,

@@ -1,4 +1,4 @@
-//! Sticks do not age while no node can serve their clients.
+//! Sticks do not age in a restart, while no node can serve their clients.
 
 use std::thread::sleep;
 use std::time::{Duration, Instant};

@@ -18,15 +18,18 @@ use super::codec::{FileKind, Header, SavedEntry};
 use super::file::{EntryFile, Record, Unusable};
 use super::paths::Paths;
 
+/// The longest downtime in which sticks do not age. It covers a restart or a reboot. After a longer
+/// time, old sticks would send clients to servers that may be gone.
+const MAX_EXCUSED: Duration = Duration::from_mins(10);
+
 /// The result of reading the stick table's save and journals.
 #[derive(Debug, Default)]
 pub(crate) struct Restored {
     /// The sticks to pass to `Table::restore_sticks`.
     pub entries: Vec<RestoredEntry>,
-    /// The time since the previous process stopped cleanly, or zero if there was none. Each stick
-    /// has the time that it had left at that stop. After a crash this is `None`, and each stick gets
-    /// a full expiration.
-    pub downtime: Option<Duration>,
+    /// The part of the time since a clean stop in which the sticks have not aged, or zero if there was
+    /// no previous process. After a crash this is `None`, and each stick gets a full expiration.
+    pub excused_downtime: Option<Duration>,
     /// The messages that were logged while the files were read.
     #[cfg_attr(
         not(test),
@@ -137,10 +140,11 @@ impl Loading {
         let save = self.read_save();
         let first_journal = save.as_ref().map_or(0, |(header, _)| header.sequence);
         let journals = self.journals_from(first_journal);
-        let (entries, downtime) = match save {
+        let (entries, excused_downtime) = match save {
             Some((header, saved)) if header.clean && journals.is_empty() => {
                 let downtime = Duration::from_millis(self.now_ms.saturating_sub(header.wall_ms));
-                (self.after_clean_stop(saved, downtime), Some(downtime))
+                let excused = downtime.min(MAX_EXCUSED);
+                (self.after_clean_stop(saved, downtime), Some(excused))
             }
             save => {
                 let saved = save.map_or_else(Vec::new, |(_, saved)| saved);
@@ -154,7 +158,7 @@ impl Loading {
         }
         Ok(Restored {
             entries,
-            downtime,
+            excused_downtime,
             notes: self.notes,
         })
     }
@@ -191,8 +195,8 @@ impl Loading {
         }
     }
 
-    /// Gives each stick of a clean save the time that it had left. The `downtime` does not count,
-    /// because no client could renew its stick meanwhile.
+    /// Gives each stick of a clean save the time that it has left, and drops the expired ones. The first
+    /// [`MAX_EXCUSED`] of the `downtime` do not count, because no client could renew its stick meanwhile.
     fn after_clean_stop(
         &mut self,
         saved: Vec<SavedEntry>,
@@ -204,13 +208,19 @@ impl Loading {
             self.paths.save().display(),
             downtime.as_secs_f64(),
         ));
-        let restore = |entry: SavedEntry| RestoredEntry {
-            key: entry.key,
-            group: entry.group,
-            remaining: Remaining::Left(Duration::from_millis(entry.left_ms)),
-            visits: entry.visits,
+        let restore = |entry: SavedEntry| {
+            let mut left = Duration::from_millis(entry.left_ms);
+            if !entry.key.ip.has_endless_stick() {
+                left = left.saturating_sub(downtime.saturating_sub(MAX_EXCUSED));
+            }
+            (!left.is_zero()).then_some(RestoredEntry {
+                key: entry.key,
+                group: entry.group,
+                remaining: Remaining::Left(left),
+                visits: entry.visits,
+            })
         };
-        saved.into_iter().map(restore).collect()
+        saved.into_iter().filter_map(restore).collect()
     }
 
     /// Replays the journals over the saved sticks after a crash. Each resulting stick gets a full

@@ -124,7 +124,8 @@ struct State {
     /// The time at which the fallback table was restored after a crash, if it was. The last
     /// activity of the restored sticks is unknown.
     crashed_at: Option<Millis>,
-    /// The time at which the fallback table was restored after a clean stop, and the downtime before it.
+    /// The time at which the fallback table was restored after a clean stop, and the part of the
+    /// downtime in which its sticks have not aged.
     restarted: Option<(Millis, Duration)>,
     /// The last applied log index when this process began to serve alone in the current absence.
     applied: Index,
@@ -173,7 +174,7 @@ impl Fallback {
 
     /// Restores the fallback table that an earlier process has saved. Sets the phase to `Resuming`
     /// if that process had not finished rejoining the cluster. Call this before the first tick.
-    /// `downtime` is `None` after a crash.
+    /// `downtime` is the time since a clean stop in which the sticks have not aged, or `None` after a crash.
     pub fn restore(
         &self,
         entries: Vec<RestoredEntry>,

@@ -55,7 +55,7 @@ fn damage_anywhere_adds_nothing_and_leaves_the_other_file_usable() {
                 );
                 assert!(found.len() >= 2, "{context}: the other file's are there");
                 assert!(found.len() < 4, "{context}: the damage was noticed");
-                assert!(restored.downtime.is_none(), "{context}");
+                assert!(restored.excused_downtime.is_none(), "{context}");
                 assert!(!restored.notes.is_empty(), "{context}");
             }
         }
@@ -139,7 +139,7 @@ fn foreign_files_are_set_aside_and_the_start_continues() {
         fs::write(&path, &content).unwrap();
         let restored = load(&path, &SLICES, wall(0));
         assert!(restored.entries.is_empty());
-        assert!(restored.downtime.is_none());
+        assert!(restored.excused_downtime.is_none());
         let note = &restored.notes[0];
         assert!(note.contains(why), "{note:?} does not say {why:?}");
         let aside = format!("sticks.set-aside-{WALL_SECS}");

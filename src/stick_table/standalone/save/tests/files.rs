@@ -27,7 +27,7 @@ fn a_clean_stop_keeps_every_key_with_its_group_and_time_left() {
     fs::remove_file(by_hand.paths.journal(1)).unwrap();
 
     let restored = load(by_hand.paths.save(), &SLICES, wall(2));
-    assert!(restored.downtime.is_some(), "{:?}", restored.notes);
+    assert!(restored.excused_downtime.is_some(), "{:?}", restored.notes);
     assert_eq!(groups_of(&restored), active(&by_hand.table, second(5)));
     let left: BTreeMap<Vec<u8>, Remaining> = restored
         .entries
@@ -42,7 +42,7 @@ fn a_clean_stop_keeps_every_key_with_its_group_and_time_left() {
 }
 
 #[test]
-fn sticks_do_not_age_between_the_closing_of_the_listeners_and_the_next_start() {
+fn sticks_age_neither_in_a_stop_nor_in_the_first_ten_minutes_after_it() {
     let by_hand = ByHand::new();
     by_hand.visit(key(1), second(0)); // expires before the stop
     by_hand.visit(key(2), second(4));
@@ -50,13 +50,34 @@ fn sticks_do_not_age_between_the_closing_of_the_listeners_and_the_next_start() {
     assert_eq!(by_hand.table.sweep(second(40)), 0);
     by_hand.save_clean(second(40));
     fs::remove_file(by_hand.paths.journal(1)).unwrap();
-    for downtime in [-5_000, 1, 1_000_000] {
+    for (downtime, excused, expected) in [
+        (-5_000, 0, Some(2)),
+        (1, 1, Some(2)),
+        (600, 600, Some(2)),
+        (601, 600, Some(1)),
+        (602, 600, None),
+        (1_000_000, 600, None),
+    ] {
         let restored = load(by_hand.paths.save(), &SLICES, wall(downtime));
         let left = Vec::from_iter(restored.entries.iter().map(|it| it.remaining));
-        assert_eq!(left, [Remaining::Left(Duration::from_secs(2))]);
-        let downtime = Duration::from_secs(downtime.try_into().unwrap_or(0));
-        assert_eq!(restored.downtime, Some(downtime));
+        let expected = expected.map(|it| Remaining::Left(Duration::from_secs(it)));
+        assert_eq!(left, expected.as_slice(), "after {downtime} s");
+        assert_eq!(
+            restored.excused_downtime,
+            Some(Duration::from_secs(excused))
+        );
     }
+}
+
+#[test]
+fn the_stick_of_everybody_outlasts_any_downtime() {
+    let by_hand = ByHand::new();
+    by_hand.visit(KeyRef::without_address(None), second(0));
+    by_hand.save_clean(second(1));
+    fs::remove_file(by_hand.paths.journal(1)).unwrap();
+    let restored = load(by_hand.paths.save(), &SLICES, wall(100_000_000));
+    assert!(restored.excused_downtime.is_some());
+    assert_eq!(restored.entries.len(), 1);
 }
 
 #[test]
@@ -67,7 +88,7 @@ fn an_unclean_end_gives_every_entry_a_full_expiration() {
     by_hand.visit(key(2), second(9));
     by_hand.journal();
     let restored = load(by_hand.paths.save(), &SLICES, wall(3600));
-    assert!(restored.downtime.is_none());
+    assert!(restored.excused_downtime.is_none());
     assert_eq!(restored.entries.len(), 2);
     let full = |entry: &crate::stick_table::standalone::restore::RestoredEntry| {
         entry.remaining == Remaining::Full
@@ -105,18 +126,18 @@ fn every_state_of_the_files_around_a_full_save_loads_completely() {
     by_hand.save_clean(second(0));
     let stopped = by_hand.load();
     assert!(
-        stopped.downtime.is_some(),
+        stopped.excused_downtime.is_some(),
         "the journal left is older than the save"
     );
     by_hand.expect_all(second(0));
     by_hand.paths.delete_journals_before(3).unwrap();
-    assert!(by_hand.load().downtime.is_some());
+    assert!(by_hand.load().excused_downtime.is_some());
     by_hand.expect_all(second(0));
 
     // Simulate the next process, which has created its journal but has not written a save yet.
     by_hand.rotate();
     by_hand.rotate();
-    assert!(by_hand.load().downtime.is_none());
+    assert!(by_hand.load().excused_downtime.is_none());
     by_hand.visit(key(5), second(0));
     by_hand.journal();
     by_hand.expect_all(second(0));
@@ -225,7 +246,7 @@ fn clients_that_came_only_once_are_known_after_a_stop_and_after_a_crash() {
     by_hand.save_clean(second(1));
     by_hand.paths.delete_journals_before(2).unwrap();
     let stopped = by_hand.load();
-    assert!(stopped.downtime.is_some());
+    assert!(stopped.excused_downtime.is_some());
     assert_eq!(returned(&stopped), expected, "after a stop");
 }
 
@@ -283,7 +304,7 @@ fn unanswered_clients_are_known_after_a_stop_and_after_a_crash() {
     assert_eq!(by_hand.restored_visits(), expected, "after a crash");
     by_hand.expect_all(second(0));
     by_hand.save_clean(second(1));
-    assert!(by_hand.load().downtime.is_some());
+    assert!(by_hand.load().excused_downtime.is_some());
     assert_eq!(by_hand.restored_visits(), expected, "after a stop");
 }
 
@@ -318,7 +339,9 @@ fn no_files_mean_a_first_start() {
     ] {
         let restored = load(&path, &SLICES, wall(0));
         assert!(
-            restored.downtime.is_some() && restored.entries.is_empty() && restored.notes.is_empty()
+            restored.excused_downtime.is_some()
+                && restored.entries.is_empty()
+                && restored.notes.is_empty()
         );
     }
 }

@@ -39,7 +39,7 @@ impl Process {
             cluster,
             clock,
             saver,
-            clean: restored.downtime.is_some(),
+            clean: restored.excused_downtime.is_some(),
         }
     }
 
