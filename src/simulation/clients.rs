@@ -20,7 +20,7 @@ use crate::util::clock::Millis;
 const MAX_REROUTES: u8 = 4;
 /// How long a simulated connection waits for the result of its stick table lookup before it is
 /// refused.
-const WAIT_MS: u64 = 8_000;
+pub const WAIT_MS: u64 = 8_000;
 /// How often a simulated UDP session reports to the stick table that its server has not replied.
 const NOTE_EVERY_MS: u64 = 250;
 
@@ -502,7 +502,12 @@ impl World {
                 match self.connect_failed(number, token, &attempt, answer) {
                     Route::Group(answer) => self.connect(number, token, attempt, answer),
                     Route::Refuse(_) => self.history.refused += 1,
-                    Route::Wait => self.wait(number, token, attempt),
+                    Route::Wait => {
+                        if !answer.created {
+                            self.history.note_departure(attempt.key, self.now);
+                        }
+                        self.wait(number, token, attempt);
+                    }
                 }
             }
             Connection::Connecting {

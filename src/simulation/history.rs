@@ -3,8 +3,9 @@
 
 use std::collections::BTreeMap;
 
+use super::clients::WAIT_MS;
 use super::files::Server;
-use super::world::STEP_MS;
+use super::world::{HIT_LEASE_MS, STEP_MS};
 
 /// The longest delay of a report about a client's activity. Nodes report six times per `expiration`.
 const REPORT_DELAY_MS: u64 = 600;
@@ -66,6 +67,8 @@ pub struct History {
     pub disabled: Periods,
     /// For each server, the periods (from, to) in which it did not work. Idle clients may then leave it.
     pub dead: Periods,
+    /// For each known client, the times at which it asked for another group after a failed connect.
+    departures: BTreeMap<u32, Vec<u64>>,
     /// The periods in which a node was cut off, paused or down, as (node, from, to).
     losses: Vec<(usize, u64, u64)>,
     /// The first violation that was recorded directly, rather than found later by comparing a
@@ -179,7 +182,9 @@ impl History {
                 for second in later.take_while(|second| second.began < valid_until) {
                     let is_excused = || {
                         self.disabled.lie_between(first, second)
-                            || (second.began >= open_until && self.dead.lie_between(first, second))
+                            || (second.began >= open_until
+                                && (self.dead.lie_between(first, second)
+                                    || self.has_raced_with_departure(first, second)))
                     };
                     if second.server != first.server && !is_excused() {
                         found.push(Violation {
@@ -192,6 +197,21 @@ impl History {
             }
         }
         found
+    }
+
+    /// Records that a known client asks for another group, because its connect has failed.
+    pub fn note_departure(&mut self, key: u32, at: u64) {
+        self.departures.entry(key).or_default().push(at);
+    }
+
+    /// Returns whether the visit `first` began too late for the node that let its client depart to know
+    /// of it. All earlier visits must still be `expiration` ago.
+    fn has_raced_with_departure(&self, first: &Visit, second: &Visit) -> bool {
+        let mut times = self.departures.get(&first.key).into_iter().flatten();
+        times.any(|&at| {
+            let unknown = at.saturating_sub(HIT_LEASE_MS + REPORT_DELAY_MS)..at + WAIT_MS;
+            at <= second.began && unknown.contains(&first.began)
+        })
     }
 
     /// Returns the time until which the stick of `visit` is certainly valid. A node uses a stick

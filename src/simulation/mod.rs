@@ -38,6 +38,7 @@ mod pair; // scripted scenarios with two nodes
 mod planted; // the simulation detects each planted bug
 mod races; // a connect completes just as its node loses or regains the cluster
 mod rejoins; // a node returns that has lost its peers and the primary server
+mod retries; // clients keep trying a dead server that no check takes out
 mod slowness; // a slow disk or a flapping link costs no more than a dead machine
 mod storms; // random faults while a majority of the nodes keeps working
 mod unanswered; // UDP clients whose servers do not reply

@@ -89,6 +89,8 @@ pub enum Mutation {
     ReplaysLogAtForm,
     /// A lone node takes known clients for new ones while its replica is refilled.
     ServesDuringRefill,
+    /// The node keeps a client at a dead server for as long as its failing attempts renew its stick.
+    TakesLookupsForTraffic,
 }
 
 impl Mutation {
@@ -96,7 +98,7 @@ impl Mutation {
     /// left out, because it breaks no promise that the history checks; a flood test in `unanswered`
     /// detects that bug. [`Mutation::TrustsLateReplica`] is left out because random runs rarely
     /// detect it; a test in `races` does.
-    pub const IN_RANDOM_WORLDS: [Mutation; 36] = [
+    pub const IN_RANDOM_WORLDS: [Mutation; 37] = [
         Mutation::HitsWithoutLease,
         Mutation::HitsProvisional,
         Mutation::HitsWhileMoving,
@@ -133,6 +135,7 @@ impl Mutation {
         Mutation::CountsSilentMembers,
         Mutation::ReplaysLogAtForm,
         Mutation::ServesDuringRefill,
+        Mutation::TakesLookupsForTraffic,
     ];
 }
 

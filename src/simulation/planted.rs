@@ -8,6 +8,7 @@ use super::lone_nodes::after_lone_storm;
 use super::mutation::{self, Mutation};
 use super::outages::{ALL_KINDS, after_outages, fill_disk};
 use super::rejoins::{Writers, after_rejoin};
+use super::retries::after_retries;
 use super::slowness::{Trouble, after_trouble};
 use super::storms::{CHANGES, CROWDED, PAUSES, QUEUES, SWITCHES, after_fixed_storm, after_storm};
 use super::verdicts::{self, after_failures};
@@ -47,6 +48,7 @@ fn world_for(fault: Mutation, seed: u64) -> World {
         KeepsOverruledConnections => after_rejoin(seed, Writers::Late),
         CountsSilentMembers | ReplaysLogAtForm => after_form(seed),
         ServesDuringRefill => after_refill(seed),
+        TakesLookupsForTraffic => after_retries(seed),
         _ => after_storm(seed, STORMY),
     }
 }

@@ -25,6 +25,8 @@ pub struct Outage {
     pub only_for: Option<usize>,
     /// A node whose health check keeps passing, although its clients cannot reach the server.
     pub hidden_from: Option<usize>,
+    /// Whether the checks of all nodes keep passing, as if the server had no check.
+    pub is_unnoticed: bool,
 }
 
 impl Outage {
@@ -34,7 +36,7 @@ impl Outage {
 
     /// Returns the result of a health check that the node `host` runs at the time `now`.
     pub fn check(self, host: usize, now: u64) -> Outcome {
-        if !self.affects(host, now) || self.hidden_from == Some(host) {
+        if !self.affects(host, now) || self.hidden_from == Some(host) || self.is_unnoticed {
             Outcome::Passed
         } else if self.is_silent {
             Outcome::Failed(Failure::NoConnection(Duration::ZERO))

@@ -359,6 +359,7 @@ fn fail(world: &mut World, server: Server, hidden_from: Option<usize>) {
             is_silent: true,
             only_for: None,
             hidden_from,
+            is_unnoticed: false,
         },
     );
 }

@@ -38,6 +38,7 @@ mod power_loss;
 mod random;
 mod ready;
 mod reloads;
+mod retries;
 mod same_servers;
 mod secrets;
 mod slow_parts;

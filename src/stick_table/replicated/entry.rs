@@ -39,9 +39,9 @@ pub(in crate::stick_table) enum EntryState {
     /// The stick's server is dead. Each node must report whether the client has open connections
     /// there. If no node has any, the client gets another group.
     Stranded,
-    /// The client should leave its group, because a preferred group is available or the server's
-    /// address is no longer in DNS. The client gets another group if no node reports open
-    /// connections of the client.
+    /// The client should leave its group: a preferred group is available, the server's address is no
+    /// longer in DNS, or a connect has failed after `expiration` without traffic. The client gets
+    /// another group if no node reports open connections of the client.
     Leaving,
     /// An operator is moving the client to another group. The move happens if no node reports open
     /// connections of the client.
@@ -204,7 +204,20 @@ impl Entry {
 
     /// Postpones the stick's expiry to `by_ms` after `from`. The expiry never moves earlier.
     pub fn extend(&mut self, from: LogTime, by_ms: u64) {
-        self.expires = self.expires.max(after(from, by_ms));
+        self.keep_until(after(from, by_ms));
+    }
+
+    /// Keeps the stick at least until `until`, because of traffic or an operator's command.
+    pub fn keep_until(&mut self, until: LogTime) {
+        self.expires = self.expires.max(until);
+        self.notes.clear_credit();
+    }
+
+    /// Works like [`Entry::extend`] for a lookup. The connect may fail, so a lookup is no traffic.
+    pub fn extend_for_lookup(&mut self, now: LogTime, lifetime_ms: u64) {
+        let until = self.expires.max(after(now, lifetime_ms));
+        self.notes.add_credit(self.expires, until, lifetime_ms);
+        self.expires = until;
     }
 
     /// Ends the holds of `members` (a bit mask), and keeps the stick at least until `until`. While
@@ -212,7 +225,7 @@ impl Entry {
     /// to report the connection.
     pub fn end_holds(&mut self, members: u64, until: LogTime) {
         self.nodes &= !members;
-        self.expires = self.expires.max(until);
+        self.keep_until(until);
     }
 
     /// Removes `members` (a bit mask) from the nodes that are connecting with a new stick. At least

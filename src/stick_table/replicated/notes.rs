@@ -2,6 +2,8 @@
 //! can differ in them. **No operation's outcome may depend on a note.** A node only uses its notes to
 //! decide what it proposes, and a missing note keeps the client in its group.
 
+use tcpffee_raft::ids::LogTime;
+
 /// The notes about one stick. They share the one byte that a stick has to spare.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LocalNotes(u8);
@@ -9,6 +11,10 @@ pub(crate) struct LocalNotes(u8);
 /// The bits for the tag of a snapshot restore.
 const RESTORE_TAG: u8 = 0b011;
 const TOLERATED: u8 = 0b100;
+/// The position of the *credit*: the number of steps by which lookups have postponed the stick's expiry
+/// since the client's last traffic.
+const CREDIT_SHIFT: u32 = 3;
+const MAX_CREDIT: u8 = u8::MAX >> CREDIT_SHIFT;
 
 impl LocalNotes {
     /// Returns the notes of a stick that the snapshot restore with this `tag` (1 or 2) has written.
@@ -30,5 +36,86 @@ impl LocalNotes {
 
     pub fn set_tolerated(&mut self, is_tolerated: bool) {
         self.0 = (self.0 & !TOLERATED) | if is_tolerated { TOLERATED } else { 0 };
+    }
+
+    /// Notes that a lookup has postponed the stick's expiry from `before` to `after`. The credit counts
+    /// the boundaries of steps between the two, so that many small renewals lose nothing to rounding.
+    pub fn add_credit(&mut self, before: LogTime, after: LogTime, lifetime_ms: u64) {
+        let step_ms = step_ms(lifetime_ms);
+        let steps = (after.0 / step_ms).saturating_sub(before.0 / step_ms);
+        let credit = steps.saturating_add(self.credit().into());
+        self.set_credit(credit.min(MAX_CREDIT.into()) as u8);
+    }
+
+    pub fn has_credit(self) -> bool {
+        self.credit() > 0
+    }
+
+    pub fn clear_credit(&mut self) {
+        self.set_credit(0);
+    }
+
+    /// Returns when a stick that `expires` would have expired without lookups, rounded up to a step. If
+    /// that was before the latest lookup, the result is only certain to be no later than that lookup.
+    pub fn expiry_without_lookups(self, expires: LogTime, lifetime_ms: u64) -> LogTime {
+        let step_ms = step_ms(lifetime_ms);
+        let step = (expires.0 / step_ms).saturating_sub(self.credit().into());
+        expires.min(LogTime(step.saturating_add(1).saturating_mul(step_ms)))
+    }
+
+    fn credit(self) -> u8 {
+        self.0 >> CREDIT_SHIFT
+    }
+
+    fn set_credit(&mut self, credit: u8) {
+        self.0 = (self.0 & (RESTORE_TAG | TOLERATED)) | (credit << CREDIT_SHIFT);
+    }
+}
+
+/// Returns the unit of the credit. The highest credit covers a whole lifetime, and one step of rounding.
+fn step_ms(lifetime_ms: u64) -> u64 {
+    lifetime_ms.div_ceil(u64::from(MAX_CREDIT) - 1).max(1)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_expiry_without_lookups_is_never_early_and_at_most_one_step_late() {
+        for lifetime in [7, 1_000, 300_001] {
+            for pause in [1, lifetime / 7, lifetime / 2 + 1, lifetime - 1] {
+                let (traffic, mut notes) = (12_345, LocalNotes::default());
+                let (due, mut expires) = (traffic + lifetime, LogTime(traffic + lifetime));
+                for now in (traffic..traffic + 3 * lifetime).step_by(pause as usize) {
+                    let renewed = LogTime(now + lifetime);
+                    notes.add_credit(expires, renewed, lifetime);
+                    expires = renewed;
+                    let found = notes.expiry_without_lookups(expires, lifetime).0;
+                    let expected = due..=now.max(due + step_ms(lifetime));
+                    assert!(
+                        expected.contains(&found),
+                        "{lifetime} {pause} {now}: {found}"
+                    );
+                }
+                notes.clear_credit();
+                assert_eq!(notes.expiry_without_lookups(expires, lifetime), expires);
+            }
+        }
+    }
+
+    #[test]
+    fn the_notes_do_not_disturb_each_other() {
+        for tag in [1, 2] {
+            let mut notes = LocalNotes::restored_by(tag);
+            notes.add_credit(LogTime(0), LogTime(u64::MAX), 0);
+            assert!(!notes.is_tolerated());
+            notes.set_tolerated(true);
+            assert_eq!(notes.credit(), MAX_CREDIT);
+            notes.clear_credit();
+            assert!(notes.is_tolerated());
+            notes.set_tolerated(false);
+            assert_eq!(notes, LocalNotes::restored_by(tag));
+        }
     }
 }

@@ -60,7 +60,7 @@ impl Connections {
         local.is_unproven = false;
         local.is_movable = false;
         let was_provisional = std::mem::take(&mut local.is_provisional);
-        if was_provisional {
+        if std::mem::take(&mut local.is_renewed_by_lookup) || was_provisional {
             shard.update_placed(entry.slot);
             self.reports.report(&mut shard, entry.slot);
         } else {
@@ -124,6 +124,7 @@ impl Connections {
         shard.update_placed(slot);
         let entry = shard.entry_mut(slot)?;
         entry.is_movable = false;
+        entry.is_renewed_by_lookup |= seen.notes.has_credit();
         entry.is_tolerated |= seen.notes.is_tolerated() && !entry.has_exchanged;
         entry.known_at = entry.known_at.max(applied);
         let visits = if seen.returned {
@@ -299,12 +300,15 @@ impl Connections {
             return Err(Stale);
         }
         // Report the first established connection soon. Until that report, other nodes
-        // cannot route by a new stick, and a UDP client is among the first to be evicted.
-        let is_first_use = local.is_provisional || local.is_unanswered();
+        // cannot route by a new stick, and a UDP client is among the first to be evicted. After a
+        // lookup, other nodes could take the client for one whose attempts have all failed.
+        let is_first_use =
+            local.is_provisional || local.is_unanswered() || local.is_renewed_by_lookup;
         let activity = self.cx.lease.latest_time(now);
         let local = shard.referenced_mut(entry).ok_or(Stale)?;
         local.end_connecting();
         local.is_answered = true;
+        local.is_renewed_by_lookup = false;
         local.open += 1;
         local.active_at = local.active_at.max(at);
         local.note_activity(activity);

@@ -13,12 +13,12 @@ use tcpffee_raft::ids::LogTime;
 
 use super::operations::assigned;
 use super::{Now, Sender, TableState};
-use crate::stick_table::{Key, Visits};
 use crate::stick_table::listing::{ListedEntry, Shard as _, Sharded};
 use crate::stick_table::replicated::capability::Capability;
 use crate::stick_table::replicated::entry::{Entry, EntryState, USE_UNKNOWN, after};
 use crate::stick_table::replicated::ops::{Claim, Outcome};
 use crate::stick_table::store::shard_of;
+use crate::stick_table::{Key, Visits};
 use crate::util::locks::Lock;
 
 /// Clients that were served without a leader may fill the table up to this multiple of its limit.
@@ -95,9 +95,10 @@ impl TableState {
                     if hides_use && claimed.expires > entry.expires {
                         entry.maker = USE_UNKNOWN;
                     }
-                    entry.expires = entry.expires.max(claimed.expires);
+                    entry.keep_until(claimed.expires);
                 } else {
                     (entry.expires, entry.maker) = (claimed.expires, claimed.maker);
+                    entry.notes.clear_credit();
                 }
             });
         } else if self.replaces(claim, entry, is_contested, now) {

@@ -44,12 +44,15 @@ impl Occasion {
         };
     }
 
-    pub(super) fn settled(self, entry: &Entry) -> Option<Settled> {
+    pub(super) fn settled(self, entry: &Entry, replica: &Replica) -> Option<Settled> {
         (!entry.is_provisional() && !entry.is_removed()).then(|| Settled {
             stick: (entry.group, entry.version),
             cause: match entry.state {
                 _ if entry.has_expired(self.time) => Some(Cause::Expired),
                 EntryState::Stranded => Some(Cause::ServerDead),
+                EntryState::Leaving if replica.is_overdue_at(entry, self.time) => {
+                    Some(Cause::Expired)
+                }
                 EntryState::Leaving => Some(Cause::Outranked),
                 EntryState::Dropping => Some(Cause::HungUp),
                 _ => None,
@@ -65,7 +68,7 @@ impl Occasion {
         after: Option<&Entry>,
         replica: &Replica,
     ) {
-        let settled = after.and_then(|it| self.settled(it));
+        let settled = after.and_then(|it| self.settled(it, replica));
         if before.map(|it| it.stick) == settled.map(|it| it.stick) {
             return;
         }

@@ -150,7 +150,7 @@ impl TableState {
             self.rules,
         );
         self.entries.change(shard, at, slot, |entry| {
-            entry.extend(now.time, expiration_ms);
+            entry.extend_for_lookup(now.time, expiration_ms);
             if entry.is_provisional() {
                 entry.state = EntryState::Pinned;
                 entry.nodes |= sender.bit;

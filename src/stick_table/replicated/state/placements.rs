@@ -114,7 +114,7 @@ impl TableState {
                 Next::Confirm => {
                     entry.activate();
                     entry.cancel_idle_check();
-                    entry.expires = entry.expires.max(placed.expires);
+                    entry.keep_until(placed.expires);
                 }
             });
         match next {

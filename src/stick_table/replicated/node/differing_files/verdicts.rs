@@ -10,7 +10,7 @@ use crate::stick_table::Key;
 use crate::stick_table::replicated::agreed::Agreed;
 use crate::stick_table::replicated::node::context::Context;
 use crate::stick_table::replicated::ops::{HealthStatus, MemberConfig, Op};
-use tcpffee_raft::ids::{Index, LogTime};
+use tcpffee_raft::ids::Index;
 
 /// Returns whether a node must report `group`, which the vote has disabled, as Disabled in its
 /// configuration. `stated` is the node's configuration in the log. When the files agree again, the
@@ -64,29 +64,13 @@ impl Context {
         version: Index,
         group: StickId,
     ) -> Vec<Op> {
-        let key = || key.clone();
-        if !self.is_missing_and_dead(group) {
-            return vec![Op::Unreached {
-                key: key(),
-                version,
-            }];
+        if self.is_missing_and_dead(group) {
+            // The log ignores `Op::Unreached` for a missing group.
+            return self.leave_if_idle(key, version);
         }
-        // The log ignores `Op::Unreached` for a missing group. `Op::Leave` needs a stick that is not
-        // provisional, which the renewal ensures.
-        let is_provisional = self
-            .replica
-            .stick(key().as_ref())
-            .is_some_and(|it| it.made_by.is_some());
-        let renewal = is_provisional.then(|| Op::RenewUnanswered {
-            key: key(),
+        vec![Op::Unreached {
+            key: key.clone(),
             version,
-            activity: LogTime(0),
-        });
-        let leave = Op::Leave {
-            key: key(),
-            version,
-            at_once: false,
-        };
-        renewal.into_iter().chain([leave]).collect()
+        }]
     }
 }

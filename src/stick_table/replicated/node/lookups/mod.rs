@@ -314,6 +314,7 @@ impl Lookups {
         if let Some(entry) = shard.entry_mut(slot) {
             entry.is_movable = created && entry.connecting == 0 && entry.open == 0;
             entry.known_at = entry.known_at.max(index);
+            entry.is_renewed_by_lookup = true;
         }
         let waiters = lookup.waiters.iter();
         let answers: Vec<_> = waiters

@@ -4,6 +4,8 @@
 //! - A new client with only one connection is moved.
 //! - A known client stays, unless its server is dead and the client has no open connection on any
 //!   node. In that case the log assigns another group.
+//! - So does a client without open connections whose connect fails, if it has had no traffic for
+//!   `expiration`. Only the lookups for its attempts have kept its stick alive.
 //! - A known client without open connections also leaves its group if a preferred group is
 //!   available, or if the server's address is no longer in DNS. A stick that all visitors of a site
 //!   share moves to a preferred group even with open connections.
@@ -59,7 +61,12 @@ impl Lookups {
                 .choose(None, ask.groups, ask.port, key.as_ref(), tried, ask.now)
         });
         let Some(to) = next.flatten().map(|it| it.stick_id) else {
-            let has_lost_server = refused && self.has_lost_server(entry, key.as_ref(), ask, tried);
+            let may_leave = refused && self.may_leave(entry, key.as_ref(), ask, tried);
+            let has_lost_server = may_leave && self.cx.is_dead(failed);
+            // Stop if a lookup has led back to a group that was tried.
+            let is_overdue = may_leave
+                && !has_led_back(tried, failed)
+                && self.is_overdue(&shard, entry, key.as_ref());
             let version = entry.version;
             // Check whether the client has a new group already, because another node may have found
             // the server dead first.
@@ -70,6 +77,17 @@ impl Lookups {
             drop(shard);
             return if has_lost_server {
                 self.ask_for_another(ask, &key, self.cx.leave_dead_group(&key, version, failed))
+            } else if is_overdue {
+                // Name the next group, because a server that is still Up could be proposed again.
+                let (groups, port) = (ask.groups, ask.port);
+                let to = self
+                    .balancer
+                    .choose(None, groups, port, key.as_ref(), tried, ask.now);
+                let ask = RouteRequest {
+                    slot_in: to.map(|it| it.stick_id),
+                    ..*ask
+                };
+                self.ask_for_another(&ask, &key, self.cx.leave_if_idle(&key, version))
             } else if refused && has_left && self.cx.is_dead(failed) {
                 self.ask_again(ask)
             } else {
@@ -85,7 +103,7 @@ impl Lookups {
             // if a lookup has led back to a group that was tried.
             self.leave(&mut shard, answer.stick);
             drop(shard);
-            if tried.iter().filter(|&&it| it == failed).count() > 1 {
+            if has_led_back(tried, failed) {
                 return keeps_group;
             }
             self.proposer.propose_queued();
@@ -116,14 +134,13 @@ impl Lookups {
         Route::Wait
     }
 
-    /// Returns whether a known client should get another group because its server is dead. All of
+    /// Returns whether a known client can get another group, if it has a reason to leave. All of
     /// these must hold:
     ///
-    /// - Failing health checks are the only reason why the client's group is out of service.
     /// - No open connection of the client is known.
     /// - Another group is available.
     /// - This node is not serving without a leader.
-    fn has_lost_server(
+    fn may_leave(
         &self,
         entry: &LocalEntry,
         key: KeyRef<'_>,
@@ -135,8 +152,19 @@ impl Lookups {
         is_idle
             && !self.cx.uses_fallback()
             && seen.is_some_and(|seen| seen.expires != HELD)
-            && self.cx.is_dead(entry.group)
             && !candidates_for(ask.groups, ask.port, key, tried, ask.now).is_empty()
+    }
+
+    /// Returns whether the client has had no traffic for `expiration`, in the log or on this node.
+    ///
+    /// Another node reports the first traffic after such a pause at once. A connection that begins and
+    /// ends there while that report is on its way does not keep the client in its group.
+    fn is_overdue(&self, shard: &Shard, entry: &LocalEntry, key: KeyRef<'_>) -> bool {
+        let replica = &self.cx.replica;
+        entry.acknowledged >= entry.activity
+            && shard.has_own_changes(replica.applied())
+            && replica.is_overdue(key, entry.version)
+            && !mutated!(TakesLookupsForTraffic)
     }
 
     /// Asks the log for another group if a known client should leave its current one. That is the
@@ -305,4 +333,9 @@ impl Lookups {
             self.retry_if_deferred(key, kind);
         }
     }
+}
+
+/// Returns whether a connection has failed to reach the group `failed` more than once.
+fn has_led_back(tried: &[StickId], failed: StickId) -> bool {
+    tried.iter().filter(|&&it| it == failed).count() > 1
 }

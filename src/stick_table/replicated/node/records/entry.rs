@@ -68,9 +68,12 @@ pub(in super::super) struct LocalEntry {
     /// reported. A lost report is not repeated; the rank is reported again when the client gets a
     /// new record.
     pub visits: Visits,
-    /// Whether the stick's first connection has been established, and the report about it has not
-    /// been queued yet.
+    /// Whether the stick's first connection, or its first after a lookup, has been established, and
+    /// the report about it has not been queued yet.
     pub is_first_use_due: bool,
+    /// Whether a lookup may have renewed the stick since its last reported traffic. The next traffic
+    /// must then be reported at once, or a failed connect on another node could move the client.
+    pub is_renewed_by_lookup: bool,
     /// Whether the stick is new, and no connection has ended here except by a hang-up.
     pub is_unproven: bool,
     /// Whether the replicas may note the stick as kept despite a hang-up. The next exchange must be

@@ -353,6 +353,7 @@ impl Shard {
             has_sender: false,
             visits: Visits::Connected,
             is_first_use_due: false,
+            is_renewed_by_lookup: false,
             is_unproven: false,
             is_tolerated: false,
             has_exchanged: false,
