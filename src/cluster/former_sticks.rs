@@ -42,18 +42,27 @@ pub(crate) fn former_sticks(
 }
 
 fn logged_sticks(environment: &Environment) -> Vec<RestoredEntry> {
-    let group = RaftGroup::StickTable;
-    let folder = environment.raft_path.join(group.folder());
-    if matches!(folder.try_exists(), Ok(false)) {
-        return Vec::new();
-    }
-    let replica = Replica::new(Arc::new(GroupRegistry::new(1)));
-    let make_machine = |own: NodeId| machine(Arc::clone(&replica), own, Box::new(()));
-    match driver::replay(group.name(), &folder, make_machine) {
-        Ok(()) => replica.valid_sticks(),
+    match stored_replica(environment) {
+        Ok(replica) => replica.map_or_default(|it| it.valid_sticks()),
         Err(error) => {
             log::error!("{error}; starting standalone without the sticks of that log");
             Vec::new()
         }
     }
+}
+
+/// Returns the stick table at the end of this node's Raft log, or `None` if the node has no such log.
+/// Changes no file.
+pub(super) fn stored_replica(
+    environment: &Environment,
+) -> Result<Option<Arc<Replica>>, driver::StartError> {
+    let group = RaftGroup::StickTable;
+    let folder = environment.raft_path.join(group.folder());
+    if matches!(folder.try_exists(), Ok(false)) {
+        return Ok(None);
+    }
+    let replica = Replica::new(Arc::new(GroupRegistry::new(1)));
+    let make_machine = |own: NodeId| machine(Arc::clone(&replica), own, Box::new(()));
+    driver::replay(group.name(), &folder, make_machine)?;
+    Ok(Some(replica))
 }

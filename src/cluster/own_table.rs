@@ -42,8 +42,8 @@ pub(super) struct OwnTable {
 }
 
 impl OwnTable {
-    /// Loads the saved fallback stick table into `node`, and starts the threads that keep its files
-    /// up to date.
+    /// Loads the saved fallback stick table into `node`, or the sticks of a later standalone time.
+    /// Starts the threads that keep the table's files up to date.
     pub fn start(
         node: &Arc<Node>,
         parts: &NodeParts<'_>,
@@ -52,7 +52,20 @@ impl OwnTable {
         let (path, shape) = files(parts.config, parts.environment);
         let mut absence = AbsenceFile::new(&path, Arc::new(RealDisk));
         let restored = save::load_sticks(&path, &shape, SystemTime::now())?;
-        absence.restore(node, restored.entries, restored.excused_downtime);
+        let (standalone, own) = (&parts.standalone, node.identity().node);
+        let time_alone = standalone.as_time_alone(parts.config, parts.environment, own);
+        let was_standalone = time_alone.is_some();
+        if let Some((sticks, since)) = time_alone {
+            // These sticks replace the restored ones, which are from before the standalone time.
+            log::info!(
+                "this node has run without [[peers]], and brings {} from that time to its cluster",
+                counted(sticks.len() as u64, "stick")
+            );
+            let downtime = standalone.excused_downtime;
+            node.fallback().restore(sticks, downtime, Some(since));
+        } else {
+            absence.restore(node, restored.entries, restored.excused_downtime);
+        }
         let saver = TableSaver::start(
             Arc::clone(node.fallback().table()),
             &path,
@@ -61,6 +74,13 @@ impl OwnTable {
             Clock::start(),
             &parts.watched_loops,
         )?;
+        // Save at once, because the standalone table is about to be set aside.
+        if was_standalone {
+            absence.follow(node);
+            if let Err(error) = saver.save_now() {
+                log::error!("cannot save the stick table in {}: {error}", path.display());
+            }
+        }
         let ((stop, stopped), followed) = (bounded::<()>(0), Arc::clone(node));
         let save = move || {
             loop {

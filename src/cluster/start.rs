@@ -20,6 +20,7 @@ use super::own_table::{self, OwnTable};
 use super::peers::{NodeNames, PeerAddresses};
 use super::raft_group::RaftGroup;
 use super::runtime::NodeRuntime;
+use super::standalone_table::StandaloneTable;
 use super::sync::thread::SyncHandle;
 use super::{Cluster, GroupLink, RaftMember, SecretFileError, own_host, peers, raft_group};
 use crate::config::{Environment, ProcessSettings};
@@ -29,7 +30,6 @@ use crate::net::resolve::Resolver;
 use crate::stick_table::replicated::node::{Identity, Node};
 use crate::stick_table::replicated::{Replica, machine::machine};
 use crate::stick_table::save;
-use crate::stick_table::standalone::restore::RestoredEntry;
 use crate::util::event_log::EventLog;
 use crate::util::watched_loops::WatchedLoops;
 use crate::util::{random_number, threads};
@@ -137,8 +137,7 @@ pub(crate) struct NodeParts<'a> {
     pub names: Arc<Resolver>,
     /// The event log in which elections, membership changes and conflicts are recorded.
     pub event_log: Arc<EventLog>,
-    /// The sticks that this node saved while it was standalone, if it ever was.
-    pub standalone_entries: Vec<RestoredEntry>,
+    pub standalone: StandaloneTable,
     /// The file in which a standalone node saves its stick table.
     pub standalone_path: PathBuf,
     /// The watchdog's list of event loops, to which the cluster adds its threads.
@@ -285,12 +284,12 @@ impl PreparedCluster {
             RaftGroup::StickTable,
             lease,
             (table_machines(&node, &sync), preloaded),
-            raft_group::seed(parts.standalone_entries, config),
+            raft_group::seed(parts.standalone.entries, config),
         )?;
         let stored_index = stick_table.status().last.index;
         if stick_table.status().cluster.is_some() {
-            // This node already belongs to a cluster, so any stick table that it saved while it was
-            // standalone is outdated.
+            // This node already belongs to a cluster, and its own table has saved whatever is newer
+            // in a stick table from a standalone time.
             raft_group::set_standalone_table_aside(&parts.standalone_path);
         }
         let health_votes = SharedVotes::new(own, node.shared_phase());

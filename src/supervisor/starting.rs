@@ -110,7 +110,7 @@ impl<'a> Starting<'a> {
             registry: Arc::new(GroupRegistry::new(workers)),
             names: names.resolver,
             event_log: Arc::default(),
-            standalone_entries: Vec::new(),
+            standalone: cluster::StandaloneTable::default(),
             standalone_path: environment.stick_table_save_path.clone(),
             watched_loops: WatchedLoops::default(),
         };
@@ -134,14 +134,15 @@ impl<'a> Starting<'a> {
     }
 
     /// Loads the saved stick table, and the saved choice of address for each server host name. A
-    /// standalone node uses the sticks directly; a cluster node keeps them as the initial state for
-    /// a new cluster.
+    /// standalone node uses the sticks directly; a cluster node keeps them for a new cluster, or
+    /// for the cluster to which it returns.
     pub fn restore_sticks(&mut self) -> Result<(), StartError> {
         let parts = &mut self.parts;
         self.groups.restore_addresses(&parts.registry);
         let path = &parts.standalone_path;
         let shape = KeyShape::of(parts.config, parts.environment.key_type);
-        let mut entries = save::load_sticks(path, &shape, SystemTime::now())?.entries;
+        let restored = save::load_sticks(path, &shape, SystemTime::now())?;
+        let mut entries = restored.entries;
         if let Some(table) = self.mode.table() {
             // Only a cluster node saves the cluster's ids, so the previous process was one.
             if self.saved_groups.has_cluster_ids() && !path.exists() {
@@ -156,7 +157,11 @@ impl<'a> Starting<'a> {
                 entry.group = id.unwrap_or(entry.group);
                 id.is_some()
             });
-            parts.standalone_entries = entries;
+            parts.standalone = cluster::StandaloneTable {
+                entries,
+                excused_downtime: restored.excused_downtime,
+                is_latest: !self.saved_groups.has_cluster_ids(),
+            };
         }
         Ok(())
     }

@@ -1,4 +1,5 @@
-//! A cluster node that starts without `[[peers]]` takes the sticks in its Raft directory.
+//! A cluster node that starts without `[[peers]]` takes the sticks in its Raft directory. When it
+//! gets its peers back, it brings the sticks of its standalone time.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -135,4 +136,46 @@ fn a_node_without_its_raft_directory_starts_with_an_empty_table() {
     assert!(seconds_left(&cluster).is_empty());
     assert!(!cluster.node(1).process().log.text().contains("ERROR"));
     assert!(!cluster.node(1).raft_path().exists());
+}
+
+#[test]
+#[ignore = "needs root"]
+fn the_sticks_of_a_standalone_time_survive_the_return_to_a_cluster_and_a_crash() {
+    let mut cluster = pair();
+    cluster.node_mut(2).stop();
+    cluster.node_mut(1).stop();
+    launch_standalone(&mut cluster);
+    import(&cluster, 1, 6..10, 2, 200);
+    cluster.node_mut(1).stop();
+    let config = cluster.config.clone();
+    launch(&mut cluster, &config);
+    cluster.kill(&[1]);
+    cluster.start(&[1, 2]);
+    assert_eq!(
+        groups_of(&mut cluster, 0..10),
+        [1, 1, 1, 1, 1, 1, 2, 2, 2, 2]
+    );
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_standalone_time_undoes_no_change_of_the_partner_even_if_groups_are_renumbered() {
+    let mut cluster = pair();
+    cluster.node_mut(1).stop();
+    await_alone(&cluster, 2);
+    import(&cluster, 2, 0..4, 3, 200);
+    let renumbered = (0..4).fold(cluster.config.clone(), |config, group| {
+        config.with(|it| it.group(group, network::server(3 - group)))
+    });
+    launch(&mut cluster, &renumbered.clone().peers(&[]));
+    // The node uses its old sticks later than the partner has changed them.
+    assert_eq!(groups_of(&mut cluster, 0..8), [1; 8]);
+    let newest = groups_of(&mut cluster, 8..12);
+    cluster.node_mut(1).stop();
+    launch(&mut cluster, &renumbered);
+    cluster.wait_healthy(&[1, 2]);
+    assert_eq!(groups_of(&mut cluster, 0..8), [3, 3, 3, 3, 1, 1, 1, 1]);
+    let log = &cluster.node(1).process().log;
+    log.wait("the claims", |it| it.contains("brings 4 sticks"));
+    assert_eq!(groups_of(&mut cluster, 8..12), newest);
 }

@@ -36,7 +36,7 @@ use crate::config::{Balance, ProcessSettings, StickTableFull};
 use crate::groups::StickId;
 use crate::stick_table::listing::{Shard as _, Sharded};
 use crate::stick_table::replicated::entry::Entry;
-use crate::stick_table::replicated::replica::ReplicaEntry;
+use crate::stick_table::replicated::replica::{Replica, ReplicaEntry};
 use crate::stick_table::standalone::Use;
 use crate::stick_table::standalone::restore::RestoredEntry;
 use crate::stick_table::store::{SLOTS_PER_LOCK, StoredEntry};
@@ -78,6 +78,16 @@ impl Absence {
         has_lapsed: false,
         lapsed_ms: 0,
     };
+
+    /// Returns an absence that begins with the current state of `replica`.
+    pub fn beginning_at(replica: &Replica) -> Absence {
+        Absence {
+            serial: replica.next_serial(),
+            log_time_ms: replica.time().0,
+            has_lapsed: false,
+            lapsed_ms: 0,
+        }
+    }
 
     /// Returns whether the replica's stick of this client has expired while the node was without a
     /// leader.
@@ -346,19 +356,15 @@ impl Fallback {
         let (replica, now) = (&self.cx.replica, self.cx.runtime.running_time());
         {
             let mut state = self.state.locked();
-            let serial = replica.next_serial();
+            let beginning = Absence::beginning_at(replica);
+            let serial = beginning.serial;
             state.absence.take_if(|it| *it == Absence::UNKNOWN);
             (state.since, state.followed_at, state.contact) = (now, now, None);
             (state.was_log_slow, state.stalled_serial) = (false, serial);
             if state.absence.is_none() || state.applied == Index(0) {
                 state.applied = replica.applied();
             }
-            let absence = state.absence.get_or_insert(Absence {
-                serial,
-                log_time_ms: replica.time().0,
-                has_lapsed: false,
-                lapsed_ms: 0,
-            });
+            let absence = state.absence.get_or_insert(beginning);
             // The node may have lost the leader again before it had finished rejoining. If the log
             // has created sticks in between, the replica has fresh sticks, so no longer treat its
             // sticks as expired.
