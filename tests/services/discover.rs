@@ -313,6 +313,39 @@ fn an_outage_is_told_from_an_empty_name_after_a_restart() {
     expect_outage_is_told_from_an_empty_name(Manner::Whole, true);
 }
 
+/// The search domain `office.test` comes first, and begins to refuse queries. The C library then gives up the
+/// search, and reports that neither name exists.
+#[test]
+#[ignore = "takes long, needs root"]
+fn a_failing_search_domain_drops_no_address_that_dns_still_has() {
+    on_a_host(|_| {
+        let names = NameServer::with_search_domain("office.test test");
+        let server = [Ipv4Addr::new(127, 0, 0, 2)];
+        names.set("app", &server, Manner::Whole);
+        names.set("app.office", &server[..0], Manner::Whole);
+        let scene = Scene::start("expiration = 60\nports = 5280\ndiscover = 'app'");
+        eventually("it is found", || count(&scene, "Up") == 1);
+        names.set("app.office", &server[..0], Manner::Refusing);
+        let warning = "the system's resolver does not find it; still using 127.0.0.2";
+        eventually("it is kept", || scene.proxy.log.text().contains(warning));
+        assert_eq!(count(&scene, "Up"), 1);
+        names.set("app", &server[..0], Manner::Whole);
+        eventually("it has left", || count(&scene, "Up") == 0);
+    });
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_canonical_name_may_have_any_encoding() {
+    for name in [&b"z\xfcrich"[..], "zürich".as_bytes()] {
+        on_a_host(move |names| {
+            names.write(&[b"127.0.0.2 ", name, b" app.test\n"].concat());
+            let scene = Scene::start(FILE);
+            eventually("it is found", || count(&scene, "Up") == 1);
+        });
+    }
+}
+
 #[test]
 #[ignore = "takes long, needs root"]
 fn many_servers_on_a_wide_range_cost_little() {

@@ -29,6 +29,8 @@ pub enum Manner {
     /// SERVFAIL for the A question.
     OnlyAaaa,
     Failing,
+    /// The code REFUSED, after which the C library tries no further search domain.
+    Refusing,
     Silent,
 }
 
@@ -85,7 +87,8 @@ impl NameServer {
         }
     }
 
-    /// Sets the name `LABEL.test`.
+    /// Sets all names in the zone that begin with `label`. A name that is set with two labels, such as
+    /// `app.office`, takes precedence.
     pub fn set(&self, label: &str, addresses: &[impl Into<IpAddr> + Copy], manner: Manner) {
         let addresses = addresses.iter().map(|&it| it.into()).collect();
         self.names.lock().unwrap().insert(
@@ -123,8 +126,15 @@ fn answer(query: &[u8], names: &mut HashMap<String, Name>, rng: &mut Rng) -> Opt
     if !query[..query.len() - 4].ends_with(b"\x04test\0") {
         return Some([&query[..2], &NO_SUCH_NAME, &query[4..]].concat());
     }
-    let label = &query[HEADER + 1..][..query[HEADER].into()];
-    let name = names.get_mut(str::from_utf8(label).ok()?)?;
+    let label_at = |at: usize| str::from_utf8(&query[at + 1..][..query[at].into()]).ok();
+    let first = label_at(HEADER)?;
+    let first_two = format!("{first}.{}", label_at(HEADER + 1 + first.len())?);
+    let labels = if names.contains_key(&first_two) {
+        &first_two
+    } else {
+        first
+    };
+    let name = names.get_mut(labels)?;
     let kind = query[query.len() - 3];
     name.lookups += usize::from(kind != TYPE_A);
     let mut listed = Vec::from_iter(
@@ -138,6 +148,10 @@ fn answer(query: &[u8], names: &mut HashMap<String, Name>, rng: &mut Rng) -> Opt
         (Manner::Silent, _) => return None,
         (Manner::Failing, _) | (Manner::OnlyAaaa, TYPE_A) => {
             answer[3] |= 2;
+            listed.clear();
+        }
+        (Manner::Refusing, _) => {
+            answer[3] |= 5;
             listed.clear();
         }
         (Manner::OneOfThem, TYPE_A) => {

@@ -32,6 +32,11 @@ impl HostNames {
         let lines = names
             .iter()
             .map(|&(name, address)| format!("{} {name}\n", address.into()));
-        fs::write(&self.file, lines.collect::<String>()).expect("the file is written");
+        self.write(lines.collect::<String>().as_bytes());
+    }
+
+    /// Replaces the text of `/etc/hosts`, which need not be UTF-8.
+    pub fn write(&self, text: &[u8]) {
+        fs::write(&self.file, text).expect("the file is written");
     }
 }

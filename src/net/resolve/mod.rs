@@ -7,10 +7,11 @@
 //! A look-up that hangs blocks one thread. The targets of one service share a few threads. The
 //! names of `discover` and of peers never wait for another name's look-up.
 
+mod address_info; // calls getaddrinfo
 mod lookups; // the threads that look names up and store the results
 mod name_server; // tells a DNS outage from a name without addresses
 mod pool; // collects all addresses of a name whose DNS answers list only some
-mod system; // calls getaddrinfo
+mod system; // looks a name up, and asks DNS itself about missing addresses
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io;
@@ -20,6 +21,7 @@ use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwapOption;
 
+pub(crate) use self::address_info::AddressInfo;
 use self::pool::Pool;
 use crate::config::ServiceId;
 use crate::logging::RateLimit;

@@ -4,9 +4,7 @@ use std::io::{self, ErrorKind};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use dns_lookup::{AddrInfo, AddrInfoHints, LookupErrorKind, getaddrinfo};
-
-use super::{ResolvedName, name_server};
+use super::{AddressInfo, ResolvedName, name_server};
 
 /// Returns the addresses of a host name, in the system's order of preference. Fails with
 /// [`ErrorKind::NotFound`] if the name has no address.
@@ -16,11 +14,11 @@ use super::{ResolvedName, name_server};
 /// family. If that query fails, the family's addresses from `before` are kept.
 pub(super) fn look_up(name: &ResolvedName, before: &[IpAddr]) -> io::Result<Vec<IpAddr>> {
     let addresses = || {
-        let found = ask_system(&name.host)?;
-        if let Some(full_name) = found.iter().find_map(|it| it.canonname.clone()) {
+        let found = AddressInfo::of(&name.host)?;
+        if let Some(full_name) = found.canonical_name {
             name.full_name.store(Some(Arc::new(full_name)));
         }
-        Ok(found.iter().map(|it| it.sockaddr.ip()).collect())
+        Ok(found.addresses)
     };
     let dns_has = |family| {
         let full_name = name.full_name.load_full();
@@ -41,7 +39,14 @@ fn look_up_with(
             match dns_has(family) {
                 Ok(false) => {}
                 // Either `/etc/hosts` overrides DNS, or the first answer was incomplete, so ask again.
-                Ok(true) => found.extend(addresses()?.into_iter().filter(has_family)),
+                Ok(true) => {
+                    found.extend(addresses()?.into_iter().filter(has_family));
+                    // The C library reports "no such name" if an earlier search domain does not answer.
+                    if found.is_empty() {
+                        let why = "DNS has the name, but the system's resolver does not find it";
+                        return Err(io::Error::other(why));
+                    }
+                }
                 Err(error) if found.is_empty() => return Err(error),
                 Err(_) => found.extend(before.iter().copied().filter(has_family)),
             }
@@ -58,26 +63,6 @@ pub(super) fn not_empty(found: Vec<IpAddr>) -> io::Result<Vec<IpAddr>> {
         ));
     }
     Ok(found)
-}
-
-fn ask_system(host: &str) -> io::Result<Vec<AddrInfo>> {
-    let hints = AddrInfoHints {
-        flags: libc::AI_CANONNAME,
-        socktype: libc::SOCK_STREAM,
-        ..AddrInfoHints::default()
-    };
-    match getaddrinfo(Some(host), None, Some(hints)) {
-        Ok(found) => Ok(found.flatten().collect()),
-        Err(error)
-            if matches!(
-                error.kind(),
-                LookupErrorKind::NoName | LookupErrorKind::NoData
-            ) =>
-        {
-            Ok(Vec::new())
-        }
-        Err(error) => Err(io::Error::other(io::Error::from(error))),
-    }
 }
 
 #[cfg(test)]
@@ -103,6 +88,21 @@ mod tests {
             let dns_has = |_| dns_has_ipv6.ok_or(ErrorKind::TimedOut.into());
             let found = look_up_with(addresses, dns_has, &ips("10.0.0.1 fd00::1"));
             assert_eq!(found.unwrap(), ips(expected), "{case}");
+        }
+    }
+
+    #[test]
+    fn a_name_has_no_address_only_if_dns_agrees() {
+        let before = [IpAddr::from([10, 0, 0, 1])];
+        for (dns_has, second_answer, expected) in [
+            (false, &[][..], Err(ErrorKind::NotFound)),
+            (true, &[], Err(ErrorKind::Other)),
+            (true, &before, Ok(before.to_vec())),
+        ] {
+            let mut answers = [&[][..], second_answer].into_iter();
+            let addresses = || Ok(answers.next().unwrap().to_vec());
+            let found = look_up_with(addresses, |_| Ok(dns_has), &before);
+            assert_eq!(found.map_err(|it| it.kind()), expected);
         }
     }
 }

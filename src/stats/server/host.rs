@@ -10,11 +10,11 @@
 //! - a name in a private domain (`tcpffee.monitoring`, `lb1.lan`);
 //! - this host's own fully qualified name, or a name in `stats_hosts`.
 
-use std::ffi::{CStr, CString};
 use std::net::{Ipv4Addr, Ipv6Addr};
-use std::ptr;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
+
+use crate::net::resolve::AddressInfo;
 
 /// The top-level domains in which anyone can register a name, from the Public Suffix List.
 const PUBLIC_DOMAINS: &str = include_str!("public_domains.txt");
@@ -121,7 +121,7 @@ impl HostNames {
         let (full, short) = (Arc::clone(&self.full), self.short.clone());
         let thread = std::thread::Builder::new().name("stats-name".to_owned());
         let started = thread.spawn(move || {
-            if let Some(name) = canonical_name(&short) {
+            if let Some(name) = AddressInfo::of(&short).unwrap_or_default().canonical_name {
                 log::debug!("statistics server: also accepts the host name {name}");
                 let _ = full.set(name);
             }
@@ -130,32 +130,6 @@ impl HostNames {
             log::debug!("statistics server: no thread to look up this host's name: {error}");
         }
     }
-}
-
-/// Resolves the fully qualified name of `host`, as `hostname --fqdn` does. Returns `None` if the
-/// lookup fails.
-fn canonical_name(host: &str) -> Option<String> {
-    let host = CString::new(host).ok()?;
-    let mut found: *mut libc::addrinfo = ptr::null_mut();
-    // SAFETY: an all-zero `addrinfo` is valid: its pointers are null, and no flags are set.
-    let mut hints: libc::addrinfo = unsafe { std::mem::zeroed() };
-    hints.ai_flags = libc::AI_CANONNAME;
-    hints.ai_socktype = libc::SOCK_STREAM;
-    // SAFETY: `host` is NUL-terminated, `host` and `hints` outlive the call, and `found` is a valid
-    // place for the result list, which is freed below.
-    let result = unsafe { libc::getaddrinfo(host.as_ptr(), ptr::null(), &hints, &raw mut found) };
-    if result != 0 || found.is_null() {
-        return None;
-    }
-    // SAFETY: `getaddrinfo` has succeeded, so `found` points to the first element of the result
-    // list. Its `ai_canonname` is null or NUL-terminated.
-    let name = unsafe {
-        let name = (*found).ai_canonname;
-        (!name.is_null()).then(|| CStr::from_ptr(name).to_string_lossy().into_owned())
-    };
-    // SAFETY: `found` was allocated by `getaddrinfo`, and is not used after this call.
-    unsafe { libc::freeaddrinfo(found) };
-    name
 }
 
 #[cfg(test)]
@@ -200,13 +174,5 @@ mod tests {
         ] {
             assert_eq!(HostHeader::parse(host), expected, "{host:?}");
         }
-    }
-
-    #[test]
-    fn the_resolver_gives_the_full_name() {
-        // The canonical name of an IP address is the address itself, so this test needs no DNS
-        // server.
-        assert_eq!(canonical_name("127.0.0.1").as_deref(), Some("127.0.0.1"));
-        assert_eq!(canonical_name("a\0b"), None);
     }
 }
