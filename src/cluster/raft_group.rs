@@ -24,7 +24,9 @@ use super::events::EventRecorder;
 use super::identity::node_id;
 use super::peers;
 use super::watched_files::WatchedFiles;
-use crate::config::{Environment, IpNetwork, KeyType, PeerSettings, ProcessSettings};
+use crate::config::{
+    Environment, IpNetwork, KeyType, PeerSettings, ProcessSettings, may_be_peer_secret,
+};
 use crate::health::votes;
 use crate::net::resolve::Resolver;
 use crate::stick_table::replicated::ops;
@@ -301,6 +303,10 @@ pub enum SecretFileError {
         #[source]
         source: io::Error,
     },
+    /// The relative path in `peer_secret_file` leads to no file. The path is not quoted, because it may
+    /// be the secret itself.
+    #[error("peer_secret_file: there is no such file; expected the path of a file with the secret")]
+    NoSuchFile,
     /// `peer_secret_file` does not contain one or two valid secrets.
     #[error(
         "peer_secret_file: {}: {source}; expected a line with the secret, or two lines while it is \
@@ -322,6 +328,9 @@ pub(crate) fn secrets(config: &ProcessSettings) -> Result<Secrets, SecretFileErr
     let Some(path) = &config.peer_secret_file else {
         return Ok(Secrets::none());
     };
+    if may_be_peer_secret(path) {
+        return Err(SecretFileError::NoSuchFile);
+    }
     let read = fs::read(path).map_err(|source| SecretFileError::Unreadable {
         path: path.clone(),
         source,

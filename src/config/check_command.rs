@@ -11,6 +11,7 @@ use rustix::fs::{Access, AtFlags, CWD, accessat};
 use rustix::io::Errno;
 
 use super::problems::Severity;
+use super::secrets::{masked, masked_name};
 use super::table::Entry;
 use super::value::{Show, Value};
 
@@ -54,8 +55,12 @@ impl CheckCommand {
             ("sh" | "dash" | "bash" | "python" | "perl", [script, ..])
                 if script.starts_with('/') && !script.contains("${") =>
             {
-                check_access(Path::new(script), Access::READ_OK)
-                    .map_err(|error| format!("the script {script:?} cannot be read: {error}"))
+                check_access(Path::new(script), Access::READ_OK).map_err(|error| {
+                    format!(
+                        "the script {:?} cannot be read: {error}",
+                        masked_name(script)
+                    )
+                })
             }
             _ => Ok(()),
         }
@@ -114,13 +119,14 @@ fn check_path(program: &str) -> Result<(), String> {
     // If a whole command line was given as the program, show only its first word, because the rest
     // may be a password.
     if let Some((first, _)) = program.split_once(' ').filter(|_| !path.exists()) {
+        let first = masked(first);
         return Err(format!(
             "there is no program that begins with {first:?} and a space; no shell is used, so \
              write each argument as an element of its own"
         ));
     }
     if !path.is_absolute() {
-        return Err(format!("{program:?} is not an absolute path"));
+        return Err(format!("{:?} is not an absolute path", masked(program)));
     }
     Ok(())
 }

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use toml::de::DeValue;
 
+use super::secrets::masked;
 use super::text::OddCharacter;
 
 /// Whether a configuration can be used in spite of a problem.
@@ -313,20 +314,20 @@ fn shortened(text: &str) -> String {
     }
 }
 
-/// Formats a key's name for a message: shortened, and in quotes if TOML needs them.
+/// Formats a key's name for a message: shortened, without secrets, and in quotes if TOML needs them.
 pub(super) fn shown_key(name: &str) -> String {
     let is_bare = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_';
     if !name.is_empty() && name.bytes().all(is_bare) {
         shortened(name)
     } else {
-        format!("{:?}", shortened(name))
+        format!("{:?}", shortened(&masked(name)))
     }
 }
 
-/// Formats a TOML value for a message, shortened and on one line.
+/// Formats a TOML value for a message: shortened, without secrets, and on one line.
 pub(super) fn shown(value: &DeValue<'_>) -> String {
     match value {
-        DeValue::String(text) => format!("{:?}", shortened(text)),
+        DeValue::String(text) => format!("{:?}", shortened(&masked(text))),
         DeValue::Integer(integer) => shortened(&integer.to_string()),
         DeValue::Float(float) => shortened(&float.to_string()),
         DeValue::Boolean(value) => value.to_string(),

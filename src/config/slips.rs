@@ -1,6 +1,8 @@
 //! Hints for mistakes that come from the habits of other programs' configuration files: values
 //! without quotes, and times in milliseconds.
 
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+
 use toml::de::DeValue;
 
 use super::table::Entry;
@@ -8,8 +10,7 @@ use super::table::Entry;
 /// Returns a hint on what to write instead if the TOML syntax error at byte offset `at` is a common
 /// mistake, such as an address without quotes.
 pub(super) fn correction(text: &str, at: usize) -> Option<String> {
-    /// The maximum length of a word that a hint quotes. A longer word is not an address, and may be
-    /// a secret.
+    /// The maximum length of a word or a list that gets a hint.
     const MAX_WORD_BYTES: usize = 80;
     let is_part = |it: char| it.is_ascii_alphanumeric() || ".:/-_%*".contains(it);
     let (before, after) = text.split_at_checked(at)?;
@@ -52,8 +53,25 @@ pub(super) fn correction(text: &str, at: usize) -> Option<String> {
     } else {
         is_value && (is_range || is_time || is_address)
     };
-    (needs_quotes && !is_in_quotes && word.len() <= MAX_WORD_BYTES)
-        .then(|| format!("{word} needs quotes: write \"{word}\""))
+    // Repeat only a word that cannot be a password or a token.
+    let is_server = is_name_key && !value.contains(['@', '?']);
+    let is_harmless = is_range || is_time || is_server || is_ip_or_port(word);
+    (needs_quotes && !is_in_quotes && word.len() <= MAX_WORD_BYTES).then(|| {
+        if is_harmless {
+            format!("{word} needs quotes: write \"{word}\"")
+        } else {
+            "this text needs quotes".to_owned()
+        }
+    })
+}
+
+/// Returns whether `word` is an IP address, alone or with a port or a prefix length, or a key such as
+/// `udp/53`.
+fn is_ip_or_port(word: &str) -> bool {
+    let (first, numbers) = word.split_once('/').unwrap_or((word, ""));
+    let is_ip = first.parse::<IpAddr>().is_ok() || first.parse::<SocketAddr>().is_ok();
+    (is_ip || ["tcp", "udp"].contains(&first))
+        && numbers.chars().all(|it| it.is_ascii_digit() || it == '-')
 }
 
 /// Returns the IPv4 address in a header such as `[groups.10.0.0.11]`, which TOML reads as four
@@ -65,10 +83,7 @@ pub(super) fn dotted_address(name: &str, entry: &Entry<'_>) -> Option<String> {
         let (part, inner) = table.entries().next()?;
         (address, table) = (format!("{address}.{part}"), inner.as_table()?);
     }
-    address
-        .parse::<std::net::Ipv4Addr>()
-        .is_ok()
-        .then_some(address)
+    address.parse::<Ipv4Addr>().is_ok().then_some(address)
 }
 
 /// Returns a hint if the number of seconds in `key` looks as if milliseconds were meant, as in

@@ -13,6 +13,7 @@ use toml::de::{DeTable, DeValue};
 use super::addresses::missing_interface;
 use super::key::{DAY_MS, HOUR_MS, Key, ValueType};
 use super::problems::{Fault, Report, Span, shown, shown_key, shown_with_type};
+use super::secrets::{masked, masked_name};
 use super::slips;
 use super::value::Value;
 
@@ -249,8 +250,18 @@ impl<'a> Entry<'a> {
 
     /// Reports that the entry's key `name` is invalid, as opposed to its value.
     pub fn reject_name(&self, name: &str, expected: impl Into<String>) {
-        let (found, expected) = (format!("{name:?}"), expected.into());
+        let (found, expected) = (format!("{:?}", self.shown_name(name)), expected.into());
         self.fault_at_key(Fault::Value { found, expected });
+    }
+
+    /// Returns the name of a member of this setting for an error message. In a secret setting, the
+    /// name may be a whole line, such as `Authorization: Bearer TOKEN`.
+    fn shown_name(&self, name: &str) -> String {
+        if self.key.is_some_and(Key::is_secret) {
+            masked_name(name)
+        } else {
+            masked(name)
+        }
     }
 
     pub fn fault_at_key(&self, fault: Fault) {
@@ -264,9 +275,13 @@ impl<'a> Entry<'a> {
         let has_query = |key: &Key| {
             key.name() == "http_target" && value.as_str().is_some_and(|it| it.contains('?'))
         };
-        match self
-            .key
-            .is_some_and(|key| key.is_secret() || has_query(key))
+        // A text in place of a health check is probably a command line or a request.
+        let name = self.path.rsplit('.').next().unwrap_or_default();
+        let replaces_check = name.starts_with("healthchecks") && value.is_str();
+        match replaces_check
+            || self
+                .key
+                .is_some_and(|key| key.is_secret() || has_query(key))
         {
             true => format!("a value of type {} (not shown)", value.type_str()),
             false if value.is_str() => show(value) + &self.odd_character(),
@@ -467,8 +482,18 @@ impl<'a> Entry<'a> {
         let table = self.expect_table(expected);
         let members = table.iter().flat_map(Table::entries);
         let with_key = |(name, member)| {
-            let key = self.key;
-            (name, Entry { key, ..member })
+            let (key, path) = (
+                self.key,
+                join(&self.path, &shown_key(&self.shown_name(name))),
+            );
+            (
+                name,
+                Entry {
+                    key,
+                    path,
+                    ..member
+                },
+            )
         };
         members.map(with_key).collect()
     }

@@ -9,6 +9,7 @@ use toml::de::DeValue;
 
 use super::key::{Absent, Key, ValueType, thousandths};
 use super::problems::Report;
+use super::secrets::may_be_peer_secret;
 use super::table::Entry;
 use crate::util::clock::in_ms;
 
@@ -67,6 +68,9 @@ pub(super) struct Setting {
 impl Setting {
     pub fn new(table: &str, key: &'static Key, value: &dyn Show) -> Setting {
         let text = value.text();
+        let is_secret = |text: &str| {
+            key.is_secret() || key.name() == "peer_secret_file" && may_be_peer_secret(text.as_ref())
+        };
         let shown = match (&text, value.excerpt()) {
             (None, _) => match key.default {
                 Absent::Unset(meaning) | Absent::Empty(_, meaning) => meaning.replace('`', ""),
@@ -74,7 +78,7 @@ impl Setting {
                 Absent::Required => "none".to_owned(),
             },
             (Some(_), Some(excerpt)) => excerpt,
-            (Some(_), None) if key.is_secret() => "given (not shown)".to_owned(),
+            (Some(text), None) if is_secret(text) => "given (not shown)".to_owned(),
             (Some(text), None) => text.clone(),
         };
         Setting {

@@ -4,6 +4,7 @@ mod cluster;
 mod dry_run;
 mod explain;
 mod names;
+mod secrets;
 mod status;
 mod stranded;
 

@@ -127,7 +127,7 @@ impl DefaultsFile {
             ))
         } else {
             self.by_systemd.push(assignment(&value.by_systemd));
-            value.difference()
+            value.difference(unknown_variable(name).is_some())
         };
         if let Some(sentence) = difference {
             self.warn(line, Some(name), &sentence);

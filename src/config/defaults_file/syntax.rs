@@ -98,13 +98,19 @@ impl Value {
         self.by_shell.as_deref().unwrap_or(first_line)
     }
 
-    /// Returns a warning if systemd reads another value than a shell does.
-    pub fn difference(&self) -> Option<String> {
+    /// Returns a warning if systemd reads another value than a shell does. A value that `may_be_secret`
+    /// is not quoted.
+    pub fn difference(&self, may_be_secret: bool) -> Option<String> {
         let remedy = match &self.by_shell {
             Ok(word) if *word == self.by_systemd => return None,
             Ok(_) => self.remedy,
             Err(remedy) => remedy,
         };
+        if may_be_secret {
+            return Some(format!(
+                "systemd reads another value than a shell; {remedy}"
+            ));
+        }
         let (first_line, more) = match self.by_systemd.split_once('\n') {
             Some((first, _)) => (first, " and the lines after it"),
             None => (&*self.by_systemd, ""),

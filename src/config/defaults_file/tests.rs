@@ -34,6 +34,14 @@ fn lines_that_systemd_reads_as_they_are_meant_cause_no_warning() {
 }
 
 #[test]
+fn a_warning_quotes_no_value_of_another_program() {
+    for (name, is_quoted) in [("RUST_LOG", true), ("PGPASSWORD", false)] {
+        let warning = read(&format!("{name}=sesame\u{a0}")).problems[0].to_string();
+        assert_eq!(warning.contains(r"sesame\u{a0}"), is_quoted, "{warning}");
+    }
+}
+
+#[test]
 fn a_line_that_systemd_reads_differently_causes_a_warning() {
     for (text, meant, by_systemd, part) in [
         ("export A=b", Some("b"), None, "`export`"),
@@ -51,7 +59,7 @@ fn a_line_that_systemd_reads_differently_causes_a_warning() {
         ("A='b\nC=d", Some("b"), Some("b\nC=d"), "closing quote"),
         ("# why \\\nA=b", Some("b"), Some("b"), "version 254"),
         ("\u{a0}A=b", Some("b"), None, "invisible"),
-        ("A=b\u{a0}", Some("b"), Some("b\u{a0}"), "u{a0}"),
+        ("A=b\u{a0}", Some("b"), Some("b\u{a0}"), "quotes"),
         (
             "B='two\nlines'\r\nA",
             None,

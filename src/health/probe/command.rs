@@ -11,8 +11,9 @@ use rustix::io::Errno;
 use rustix::process::{self, Pid, WaitId, WaitIdOptions};
 use rustix::thread::{CapabilitySet, CapabilitySets};
 
+use super::secrets::quoted_output;
 use super::{Deadline, Failure, NotRun, Outcome, children, to_the_millisecond};
-use crate::config::{CheckCommand, Pattern, Protocol, Step, TargetAddr, quoted_bytes};
+use crate::config::{CheckCommand, Pattern, Protocol, Step, TargetAddr};
 use crate::net::address::Endpoint;
 use crate::net::sys;
 use crate::util::threads;
@@ -27,6 +28,9 @@ const MAX_OUTPUT_BYTES: usize = 1024 * 1024;
 /// The shortest and the longest pause between two polls of whether the program has exited. The
 /// pause doubles after each poll.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(50));
+
+/// The names and values of the environment variables that describe a check's target.
+type Variables = [(&'static str, String); 4];
 
 /// A health check that runs a program against one target.
 #[derive(Debug)]
@@ -60,9 +64,11 @@ impl CommandProbe {
     /// Runs the program for one address of the target, and kills it at `deadline`. `timeout` is the
     /// time until `deadline`, used in error messages.
     pub fn run(&self, endpoint: &Endpoint, deadline: Deadline, timeout: Duration) -> Outcome {
+        let variables = self.variables_for(endpoint);
+        let arguments = self.arguments_with(&variables);
         let started = io::pipe().and_then(|(output, writer)| {
             rustix::io::ioctl_fionbio(&output, true)?;
-            let command = self.command_for(endpoint, writer)?;
+            let command = self.command_with(&arguments, variables, writer)?;
             Ok((children::start(|| spawn_without_rights(command))?, output))
         });
         let (child, output) = match started {
@@ -92,7 +98,7 @@ impl CommandProbe {
         };
         let why = match output.trim_ascii() {
             [] => what,
-            output => format!("{what}: {}", quoted_bytes(output)),
+            output => format!("{what}: {}", quoted_output(output, &arguments)),
         };
         // Interpreters have no common exit code for a missing script, so look for the script.
         if code.is_some_and(|it| NOT_STARTED.contains(&it) || self.command.check_script().is_err())
@@ -116,24 +122,42 @@ impl CommandProbe {
         None
     }
 
-    fn command_for(&self, endpoint: &Endpoint, output: PipeWriter) -> io::Result<Command> {
+    fn variables_for(&self, endpoint: &Endpoint) -> Variables {
         let (address, port) = match endpoint {
             Endpoint::Ip(address) => (address.ip().to_string(), address.port().to_string()),
             Endpoint::Unix(path) => (path.path().display().to_string(), String::new()),
         };
-        let variables = [
-            ("TARGET_HOST", self.host.as_deref().unwrap_or(&address)),
-            ("TARGET_ADDRESS", &address),
-            ("TARGET_PORT", &port),
-            ("TARGET_PROTOCOL", self.protocol.as_str()),
-        ];
-        let expanded = self.command.arguments.iter().map(|argument| {
-            let replace =
-                |text: String, (name, value)| text.replace(&format!("${{{name}}}"), value);
-            variables.into_iter().fold(argument.clone(), replace)
-        });
+        [
+            (
+                "TARGET_HOST",
+                self.host.as_ref().unwrap_or(&address).clone(),
+            ),
+            ("TARGET_ADDRESS", address),
+            ("TARGET_PORT", port),
+            ("TARGET_PROTOCOL", self.protocol.as_str().to_owned()),
+        ]
+    }
+
+    /// Returns the program's arguments, with `${TARGET_HOST}` and the like replaced by their values.
+    fn arguments_with(&self, variables: &Variables) -> Vec<String> {
+        let expanded = |argument: &String| {
+            variables
+                .iter()
+                .fold(argument.clone(), |text, (name, value)| {
+                    text.replace(&format!("${{{name}}}"), value)
+                })
+        };
+        self.command.arguments.iter().map(expanded).collect()
+    }
+
+    fn command_with(
+        &self,
+        arguments: &[String],
+        variables: Variables,
+        output: PipeWriter,
+    ) -> io::Result<Command> {
         let mut command = Command::new(&self.command.program);
-        command.args(expanded).current_dir("/").process_group(0);
+        command.args(arguments).current_dir("/").process_group(0);
         command
             .env_clear()
             .env("PATH", CheckCommand::PATH)

@@ -35,6 +35,13 @@ pub(super) struct HttpProbe {
     timeout: Duration,
 }
 
+/// As much of a response's body as could be read, up to `MAX_BODY_BYTES`.
+struct Body {
+    bytes: Vec<u8>,
+    /// Why the body could not be read to its end.
+    error: Option<io::Error>,
+}
+
 impl HttpProbe {
     /// Prepares an HTTP check. `host` is sent as the `Host` header, unless the check sets that
     /// header itself.
@@ -114,26 +121,26 @@ impl HttpProbe {
         }
     }
 
-    fn judge_body(&self, body: &[u8], deadline: Deadline) -> Outcome {
-        let part = if body.len() >= MAX_BODY_BYTES {
-            format!(" in its first {} KiB", MAX_BODY_BYTES / 1024)
-        } else if deadline.left().is_zero() {
-            " at the timeout".to_owned()
-        } else {
-            String::new()
+    /// Passes if the body has all patterns, even if the rest of the body could not be read.
+    fn judge_body(&self, Body { bytes, error }: &Body, deadline: Deadline) -> Outcome {
+        let Some(pattern) = self.check.patterns().find(|it| it.end_in(bytes).is_none()) else {
+            return Outcome::Passed;
         };
-        match self.check.patterns().find(|it| it.end_in(body).is_none()) {
-            None => Outcome::Passed,
-            Some(pattern) => Outcome::Failed(Failure::Answer(format!(
-                "the body lacks {pattern}{part}: received {}",
-                quoted_http_answer(body, &self.check)
-            ))),
-        }
+        let received = quoted_http_answer(bytes, &self.check);
+        let lacks = |part: &str| format!("the body lacks {pattern}{part}: received {received}");
+        Outcome::Failed(Failure::Answer(if bytes.len() >= MAX_BODY_BYTES {
+            lacks(&format!(" in its first {} KiB", MAX_BODY_BYTES / 1024))
+        } else if deadline.left().is_zero() {
+            lacks(" at the timeout")
+        } else if let Some(error) = error {
+            format!("cannot read the body: {error}; received {received} without {pattern}")
+        } else {
+            lacks("")
+        }))
     }
 
-    /// Sends the request. Returns the response's status, and as much of its body as arrived in
-    /// time, up to `MAX_BODY_BYTES`.
-    fn request(&self, transport: HttpTransport) -> Result<(u16, Vec<u8>), Error> {
+    /// Sends the request. Returns the response's status and body.
+    fn request(&self, transport: HttpTransport) -> Result<(u16, Body), Error> {
         // Create a new agent for each run, because the agent owns the connection and closes it when
         // dropped.
         let connector = OneConnection(Mutex::new(Some(transport)));
@@ -152,10 +159,11 @@ impl HttpProbe {
         }?;
         // Read the body even if the check does not examine it, so that the server does not see a
         // reset connection.
-        let mut body = Vec::new();
+        let mut bytes = Vec::new();
         let reader = response.body_mut().as_reader();
-        let _ = reader.take(MAX_BODY_BYTES as u64).read_to_end(&mut body);
-        Ok((response.status().as_u16(), body))
+        let read = reader.take(MAX_BODY_BYTES as u64).read_to_end(&mut bytes);
+        let error = read.err();
+        Ok((response.status().as_u16(), Body { bytes, error }))
     }
 
     fn with_headers<B>(&self, mut request: RequestBuilder<B>) -> RequestBuilder<B> {

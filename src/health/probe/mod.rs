@@ -5,7 +5,7 @@ mod command; // checks that run a program
 mod connection; // connects, sends and receives, each with a deadline
 mod http; // checks that send an HTTP request and examine the response
 mod http_heads; // reads interim responses, and adapts the final one for ureq
-mod secrets; // quotes a server's answer without the secrets of the request
+mod secrets; // quotes an answer or a program's output without the check's secrets
 mod steps; // checks with `send` and `expect` steps
 #[cfg(test)]
 mod tests;

@@ -1,22 +1,38 @@
-//! Quotes a server's answer without the secrets of the request. Error messages often repeat the
-//! request, which may contain a password or a token.
+//! Quotes a server's answer without the secrets of the request, and a program's output without those
+//! of its arguments. Error messages often repeat their input, which may contain a password or a token.
 
-use crate::config::{HttpCheck, MAX_SHOWN_BYTES, Step, quoted_bytes};
+use crate::config::{HttpCheck, MAX_SHOWN_BYTES, Step, quoted_bytes, url_login};
+use crate::util::bytes::hex_digit;
 
 /// The length from which a word of the request is masked. Shorter words, such as `PING` or `1`, also
 /// occur in answers that do not repeat the request.
 const MIN_SECRET_BYTES: usize = 6;
 
-/// Quotes the `body` of a response. Masks the request's query, header values and body. The query's
-/// parameters are masked separately, because error pages often escape the `&` between them.
+/// Quotes the `body` of a response. Masks the request's query, header values and body. Their parameters
+/// and values are also masked separately, because error pages often escape the `&` between
+/// parameters, or repeat only one value.
 pub(super) fn quoted_http_answer(body: &[u8], check: &HttpCheck) -> String {
     let query = check.target.split_once('?').unwrap_or_default().1;
     let parameters = query.split('&').filter(|it| !it.is_empty());
     let headers = check.headers.iter();
-    let values = headers.filter(|(name, _)| !name.eq_ignore_ascii_case("Host"));
-    let texts = values.map(|(_, value)| value).chain(&check.body);
-    let secrets = texts.flat_map(|it| long_words(it.as_bytes()));
-    quoted_without(body, parameters.map(str::as_bytes).chain(secrets))
+    let headers = headers.filter(|(name, _)| !name.eq_ignore_ascii_case("Host"));
+    let texts = headers.map(|(_, value)| value).chain(&check.body);
+    let words = texts.flat_map(|it| long_words(it.as_bytes()));
+    let words = parameters.map(str::as_bytes).chain(words);
+    let values = words.clone().chain(long_words(query.as_bytes()));
+    quoted_without(body, words.chain(values.flat_map(assigned_values)))
+}
+
+/// Quotes the `output` of a program. Masks the value after each `=` in its `arguments`, and the
+/// password of a URL. Other arguments stay readable, because most of them explain the failure.
+pub(super) fn quoted_output(output: &[u8], arguments: &[String]) -> String {
+    let whole = arguments.iter().map(String::as_bytes);
+    let texts = whole.clone().chain(whole.flat_map(long_words));
+    let logins = arguments.iter().filter_map(|it| Some(&it[url_login(it)?]));
+    let passwords = logins.map(|it| it.split_once(':').map_or(it, |(_, password)| password));
+    let passwords = passwords.filter(|it| it.len() >= MIN_SECRET_BYTES);
+    let values = texts.flat_map(assigned_values);
+    quoted_without(output, values.chain(passwords.map(str::as_bytes)))
 }
 
 /// Quotes the bytes that a check with `steps` has received. Masks the text of each `send`.
@@ -30,9 +46,16 @@ pub(super) fn quoted_step_answer(received: &[u8], steps: &[Step]) -> String {
 
 /// Iterates over the words of `text` that may be secrets. A server may repeat a single word, such as
 /// the token of `Bearer TOKEN` or a string of a JSON object.
-fn long_words(text: &[u8]) -> impl Iterator<Item = &[u8]> {
+fn long_words(text: &[u8]) -> impl Iterator<Item = &[u8]> + Clone {
     text.split(|byte| byte.is_ascii_control() || b" &\"',;".contains(byte))
         .filter(|word| word.len() >= MIN_SECRET_BYTES)
+}
+
+/// Iterates over the rest of `text` after each `=`, such as the token of `token=TOKEN`.
+fn assigned_values(text: &[u8]) -> impl Iterator<Item = &[u8]> {
+    let signs = (0..text.len()).filter(|&at| text[at] == b'=');
+    let values = signs.map(|at| &text[at + 1..]);
+    values.filter(|value| value.len() >= MIN_SECRET_BYTES)
 }
 
 /// Quotes `answer`, with asterisks in place of each of the `secrets`.
@@ -40,17 +63,43 @@ fn quoted_without<'a>(answer: &[u8], secrets: impl Iterator<Item = &'a [u8]>) ->
     let mut shown = answer.to_vec();
     for secret in secrets {
         for start in 0..answer.len().min(MAX_SHOWN_BYTES) {
-            if answer[start..].starts_with(secret) {
-                shown[start..][..secret.len()].fill(b'*');
+            if let Some(length) = repeated_length(&answer[start..], secret) {
+                shown[start..][..length].fill(b'*');
             }
         }
     }
     quoted_bytes(&shown)
 }
 
+/// Returns the length of `secret` at the start of `answer`, or `None` if it is not there. A server
+/// may repeat the secret with its `%XX` escapes decoded.
+fn repeated_length(answer: &[u8], mut secret: &[u8]) -> Option<usize> {
+    if answer.starts_with(secret) {
+        return Some(secret.len());
+    }
+    let mut length = 0;
+    while let [first, rest @ ..] = secret {
+        let escaped = match secret {
+            [b'%', high, low, ..] => hex_digit(*high).zip(hex_digit(*low)),
+            _ => None,
+        };
+        let byte;
+        (byte, secret) = match escaped {
+            Some((high, low)) => (high << 4 | low, &rest[2..]),
+            None => (*first, rest),
+        };
+        if answer.get(length) != Some(&byte) {
+            return None;
+        }
+        length += 1;
+    }
+    Some(length)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::health::test_support::check_with;
 
     fn quoted_after(sent: &str, received: &str) -> String {
         quoted_step_answer(received.as_bytes(), &[Step::Send(sent.as_bytes().into())])
@@ -69,6 +118,40 @@ mod tests {
             quoted_after("AUTH sesame\r\nPING\r\n", "-LOADING, no PING yet"),
             r#""-LOADING, no PING yet""#
         );
+    }
+
+    #[test]
+    fn a_value_that_is_repeated_without_its_name_is_masked() {
+        for keys in [
+            "http_target = '/?n=1&token=se+ame'",
+            "http_target = '/?token=se%2Bame;n=1'",
+            "http_method = 'POST'\nhttp_body = 'n=1&token=se%2bame'",
+            "http_headers = { Cookie = 'n=1; token=se+ame' }",
+        ] {
+            let check = check_with(keys);
+            let quoted = quoted_http_answer(b"error 1: bad token se+ame", check.http().unwrap());
+            assert_eq!(quoted, r#""error 1: bad token ******""#, "{keys}");
+        }
+    }
+
+    #[test]
+    fn of_the_arguments_only_values_and_passwords_are_masked() {
+        for (argument, expected) in [
+            ("--password=sesame", "******"),
+            ("PGPASSWORD=sesame psql", "******"),
+            ("http://db/?user=probe&token=sesame&n=1", "******"),
+            ("redis://probe:sesame@db", "******"),
+            ("sesame", "sesame"),
+            ("27000@sesame", "sesame"),
+            ("sesame=1", "sesame"),
+        ] {
+            let quoted = quoted_output(b"error 1 for probe: sesame", &[argument.to_owned()]);
+            assert_eq!(
+                quoted,
+                format!("\"error 1 for probe: {expected}\""),
+                "{argument}"
+            );
+        }
     }
 
     #[test]

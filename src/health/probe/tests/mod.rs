@@ -11,7 +11,7 @@ use socket2::{Domain, SockRef, Socket, Type};
 
 use super::*;
 use crate::config::{HttpMethod, Pattern};
-use crate::health::test_support::{http_check, tcp_check};
+use crate::health::test_support::{check_with, http_check, tcp_check};
 use crate::net::fault::Fault;
 
 mod sources; // checks from `bind_source`
@@ -520,6 +520,43 @@ fn a_check_ends_with_the_last_chunk() {
     let begun = Instant::now();
     assert_eq!(run(&http_check(PLENTY, |_| ()), address), Outcome::Passed);
     assert!(begun.elapsed() < PLENTY);
+}
+
+#[test]
+fn a_malformed_chunk_is_reported_if_it_hides_the_expected_text() {
+    let expecting = |text: &str| {
+        http_check(PLENTY, |http| {
+            http.expect = Some(Pattern::Bytes(text.into()))
+        })
+    };
+    let (malformed, _requests) =
+        answering("HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n0x5\r\nready\r\n0\r\n\r\n");
+    let why = failed(&expecting("ready"), malformed).to_string();
+    assert!(
+        why.starts_with("cannot read the body: ") && why.contains("chunk"),
+        "{why}"
+    );
+    assert_eq!(run(&http_check(PLENTY, |_| ()), malformed), Outcome::Passed);
+
+    let (whole, _requests) = answering(FINE);
+    let why = failed(&expecting("ready"), whole).to_string();
+    assert_eq!(why, r#"the body lacks "ready": received "ok""#);
+}
+
+#[test]
+fn a_program_is_judged_by_its_real_output_and_quoted_without_secrets() {
+    let check = |expected: &str| {
+        check_with(&format!(
+            "command = ['/bin/echo', 'status', '--password=open sesame', 'http://${{TARGET_HOST}}/?t=hunter2&n=1']\n\
+             steps = [{{ expect = '{expected}' }}]"
+        ))
+    };
+    let target = "127.0.0.1:1".parse().unwrap();
+    assert_eq!(run(&check("hunter2"), target), Outcome::Passed);
+    assert_eq!(
+        failed(&check("up"), target).to_string(),
+        r#"did not print "up": "status --password=*********** http://127.0.0.1/?t=***********""#
+    );
 }
 
 #[test]
