@@ -53,7 +53,7 @@ use scheduler::{Change, Reloaded};
 use votes::{HealthVotes, VoteThread};
 
 pub(crate) use authority::TableFacts;
-pub(crate) use checks::{Checks, ClusterIds, SaveMode, SharedChecks};
+pub(crate) use checks::{Checks, ClusterIds, IgnoredPorts, SaveMode, SharedChecks};
 pub use checks::{HandedChecks, OnChange};
 pub use history::{CheckResult, Durations};
 pub use plan::Plan;

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use crate::config::{
-    GroupId, GroupSettings, HealthCheck, PlannedTarget, ProcessSettings, Protocol, ServiceSettings,
-    UdpHeader, checked_targets,
+    GroupId, GroupSettings, HealthCheck, PlannedTarget, ProcessSettings, Protocol, ServiceId,
+    ServiceSettings, UdpHeader, checked_targets,
 };
 use crate::groups::own_listeners::OwnListeners;
 use crate::groups::{SharedStatus, StickId};
@@ -63,6 +63,7 @@ pub(super) struct PlannedGroup {
 #[derive(Debug)]
 pub(super) struct PlannedCheck {
     pub id: CheckId,
+    pub service: ServiceId,
     pub definition: Arc<HealthCheck>,
     /// Whether a UDP check puts the PROXY protocol header before every datagram, not only the
     /// first.
@@ -140,6 +141,7 @@ fn planned(group: &GroupSettings) -> PlannedGroup {
         }
         checks.push(PlannedCheck {
             id,
+            service: group.service.id,
             definition: Arc::new(definition.clone()),
             repeats_header: group.udp_header == Some(UdpHeader::Every),
             targets: checked_targets(group, definition),

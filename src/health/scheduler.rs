@@ -362,11 +362,11 @@ impl Scheduler {
         let writer = self.checks.write();
         batch(|| {
             let before = writer.checks().latest_result_of_group(key);
-            let change = writer.checks().note(key, outcome, took, self.clock.now());
+            let changes = writer.checks().note(key, outcome, took, self.clock.now());
             writer.checks().note_latest_run(key, outcome, began);
             let after = writer.checks().latest_result_of_group(key);
-            if let Some(change) = change {
-                self.report(&change);
+            if !changes.is_empty() {
+                changes.iter().for_each(|it| self.report(it));
             } else if let Some((group, has_failed)) = after.filter(|_| after != before) {
                 let result = if has_failed { "failed" } else { "passed" };
                 (self.on_change)(
@@ -437,7 +437,7 @@ impl Scheduler {
         for &key in &keys {
             if checks
                 .target(key)
-                .is_some_and(|(.., it)| it.streak == at_rest)
+                .is_some_and(|(.., it)| it.streak == at_rest && !it.is_ignored)
             {
                 self.timetable.hurry(key, now);
             }

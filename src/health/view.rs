@@ -11,7 +11,7 @@ use crate::util::clock::{Clock, Millis};
 
 use super::Health;
 use super::check_id::CheckId;
-use super::checks::{AwaitedChecks, Check, CheckedTarget, Checks, SharedChecks};
+use super::checks::{AwaitedChecks, Check, CheckedTarget, Checks, IgnoredPorts, SharedChecks};
 use super::history::{CheckResult, Durations, PastCheck};
 use super::streak::{CheckState, Streak};
 use super::votes::{Offer, Offers, SharedVotes, Vote};
@@ -70,6 +70,8 @@ pub struct TargetView {
     pub target: TargetAddr,
     /// The target's state on this node, and the number of results in a row that contradict it.
     pub streak: Streak,
+    /// Whether the target's failures have no effect, because the servers have not opened its port yet.
+    pub is_ignored: bool,
     /// The number of passed runs since the start, or since the target was added.
     pub passed: u64,
     /// The number of failed runs since the start, or since the target was added.
@@ -151,6 +153,11 @@ impl HealthView {
             ))
         };
         checks.targets().filter_map(line).collect()
+    }
+
+    /// Returns the ports whose failures are being ignored, because the servers have not opened them yet.
+    pub(crate) fn ignored_ports(&self) -> Vec<IgnoredPorts> {
+        self.checks.read().ignored_ports()
     }
 
     /// If a check of the group is failing on this node but passing on a live node, returns the
@@ -306,6 +313,7 @@ impl HealthView {
         TargetView {
             target: target.target.clone(),
             streak: target.streak,
+            is_ignored: target.is_ignored,
             passed: history.passed,
             failed: history.failed,
             not_run: history.not_run,

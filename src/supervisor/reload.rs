@@ -246,8 +246,8 @@ pub(super) fn checked_port_warnings(old: &Generation, new: &Generation) -> Vec<S
             }
             if !ports.is_empty() {
                 warnings.push(format!(
-                    "a health check{} has no `port`, so it also tests {}{} {}, and takes out every server \
-                     that does not listen there; prepare the servers first, or set `port` in the check",
+                    "a health check{} has no `port`, so it also tests {}{} {}, and once half of the \
+                     servers listen there, it takes out the others; to prevent that, set `port` in the check",
                     service.suffix(),
                     protocol.label(),
                     if ports.len() == 1 { "port" } else { "ports" },

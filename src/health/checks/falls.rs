@@ -133,9 +133,10 @@ impl Check {
     }
 
     /// Returns whether the verdict and the last runs on this node all find the server working. A
-    /// target that is never checked, such as a listener of this process, is ignored.
+    /// target that is never checked, such as a listener of this process, is left out, and so is a
+    /// target whose port the servers have not opened yet.
     fn passes(&self) -> bool {
-        let targets = || self.targets.iter();
+        let targets = || self.targets.iter().filter(|it| !it.is_ignored);
         self.verdict == CheckState::Passing
             && targets().all(|it| it.first == FirstCheck::Passed && it.failed.is_none())
             && targets().any(CheckedTarget::has_passed_last_run)

@@ -1,12 +1,12 @@
 //! Passes the health checks' state to the new process at an upgrade, including the counts of
 //! results in a row, the reasons and the statistics.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 
 use serde::{Deserialize, Serialize};
 
 use super::falls::Watch;
-use super::{Check, Checks};
+use super::{Check, Checks, ServicePort};
 use crate::groups::{FirstCheck, StickId};
 use crate::health::authority::Source;
 use crate::health::history::TargetHistory;
@@ -41,6 +41,9 @@ struct HandedTarget {
     history: TargetHistory,
     #[serde(default)]
     first: FirstCheck,
+    /// Whether the servers have not opened the target's port yet.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_unopened: bool,
 }
 
 impl Checks {
@@ -51,7 +54,7 @@ impl Checks {
             group
                 .checks
                 .iter()
-                .map(|check| check.hand_over(group.stick_id))
+                .map(|check| check.hand_over(group.stick_id, self))
         });
         let mut durations = self.durations.clone();
         let durations = durations
@@ -68,10 +71,11 @@ impl Checks {
     pub fn take_over(&mut self, handed: HandedChecks) {
         let checks = handed.checks.into_iter();
         let mut checks: HashMap<_, _> = checks.map(|it| ((it.stick_id, it.id), it)).collect();
+        let mut open = HashSet::new();
         for group in self.groups.values_mut() {
             for check in &mut group.checks {
                 if let Some(handed) = checks.remove(&(group.stick_id, check.id.0)) {
-                    check.take_over(handed);
+                    check.take_over(handed, &mut open);
                 }
             }
         }
@@ -83,19 +87,22 @@ impl Checks {
         if handed.follows_votes {
             self.source = Source::Restored;
         }
+        self.find_unopened_ports(&open);
         self.update_all();
     }
 }
 
 impl Check {
-    fn hand_over(&self, stick_id: StickId) -> HandedCheck {
-        let targets = self.targets.iter().map(|target| {
+    fn hand_over(&self, stick_id: StickId, all: &Checks) -> HandedCheck {
+        let counted = self.targets.iter().filter(|it| !it.is_ignored);
+        let targets = counted.map(|target| {
             let handed = HandedTarget {
                 state: target.streak.state,
                 against: target.streak.against,
                 reason: target.reason.clone(),
                 history: target.history.clone(),
                 first: target.first,
+                is_unopened: all.unopened_port_of(target).is_some(),
             };
             (target.target.to_string(), handed)
         });
@@ -109,7 +116,8 @@ impl Check {
         }
     }
 
-    fn take_over(&mut self, mut handed: HandedCheck) {
+    /// Applies the handed state, and adds the ports that were open in the old process to `open`.
+    fn take_over(&mut self, mut handed: HandedCheck, open: &mut HashSet<ServicePort>) {
         (self.verdict, self.votes) = (handed.verdict, handed.votes);
         let has_passed = handed.targets.values().any(|it| it.history.passed > 0);
         self.watch = match handed.watch {
@@ -123,6 +131,7 @@ impl Check {
                 target.streak = Streak::restored(handed.state, handed.against, &self.definition);
                 (target.reason, target.history) = (handed.reason, handed.history);
                 target.first = handed.first;
+                open.extend(target.port.filter(|_| !handed.is_unopened));
             }
         }
     }

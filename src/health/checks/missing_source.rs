@@ -37,7 +37,7 @@ impl Check {
 
     fn adopt_verdict(&mut self) -> bool {
         let (adopted, mut has_changed) = (Streak::new(self.verdict), false);
-        let targets = self.targets.iter_mut();
+        let targets = self.targets.iter_mut().filter(|it| !it.is_ignored);
         for target in targets.filter(|it| it.streak != adopted || it.failed.is_some()) {
             if target.streak.state != self.verdict {
                 let (title, state) = (target.title(&self.definition), self.verdict.as_str());

@@ -21,6 +21,7 @@ mod reload; // builds the checks of a new configuration, keeping existing states
 mod shared; // the locks through which threads share the checks
 #[cfg(test)]
 mod tests;
+mod unopened; // ignores a port that the servers have not opened yet
 mod verdicts; // takes the verdicts from the cluster's votes or from this node's results
 
 use std::collections::{BTreeMap, HashMap};
@@ -47,6 +48,8 @@ pub use handover::HandedChecks;
 pub(crate) use latest_run::AwaitedChecks;
 use latest_run::LatestRun;
 pub(crate) use shared::{SharedChecks, Writer};
+pub(crate) use unopened::IgnoredPorts;
+use unopened::{ServicePort, UnopenedPort};
 
 /// A callback that runs after a target or check has changed its state and the group's status has
 /// been updated. It also runs, at the debug level, when a group's latest runs begin or cease to fail.
@@ -70,6 +73,8 @@ impl TargetKey {
 pub(crate) struct Checks {
     groups: BTreeMap<GroupId, CheckedGroup>,
     positions: HashMap<TargetKey, Position>,
+    /// The checked ports that the servers have not opened yet.
+    unopened: HashMap<ServicePort, UnopenedPort>,
     /// The number of the most recently assigned `TargetKey`.
     last_key: u64,
     /// The results from which the current verdicts were taken.
@@ -104,7 +109,7 @@ impl ClusterIds {
 }
 
 /// The group id and the indices by which a target is found in [`Checks::groups`].
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Position {
     group: GroupId,
     check: usize,
@@ -152,6 +157,10 @@ pub(crate) struct CheckedTarget {
     /// The portmap targets that this checked address stands for. A client's failed connect to any
     /// of them triggers an early check.
     pub serves: Vec<crate::config::PortRange>,
+    /// The listening port that this target helps to open, if its check takes part in that.
+    port: Option<ServicePort>,
+    /// Whether the target's failures have no effect, because the servers have not opened its port yet.
+    pub is_ignored: bool,
     pub probe: Arc<Probe>,
     pub streak: Streak,
     pub history: TargetHistory,
@@ -208,21 +217,35 @@ pub(crate) enum SaveMode {
 }
 
 impl Checks {
-    /// Records the result of one run against a target. Returns the change if the target's state has
-    /// changed. A result for a target that a reload has removed is ignored.
+    /// Records the result of one run against a target. Returns the changes of targets' states. A
+    /// result for a target that a reload has removed is ignored.
     pub fn note(
         &mut self,
         key: TargetKey,
         outcome: &Outcome,
         took: Duration,
         now: Millis,
-    ) -> Option<StateChange> {
-        let position = *self.positions.get(&key)?;
+    ) -> Vec<StateChange> {
+        let Some(&position) = self.positions.get(&key) else {
+            return Vec::new();
+        };
         // Look for a fall before the result too, because a pass erases the evidence of the failure.
         self.watch_falls(position.group);
-        let change = self.count_result(position, outcome, took, now);
+        let mut changes = Vec::from_iter(self.count_result(position, outcome, took, now));
+        if *outcome == Outcome::Passed {
+            changes.extend(self.count_opening(position, now));
+        }
         self.watch_falls(position.group);
-        change
+        changes
+    }
+
+    fn at(&self, position: Position) -> &CheckedTarget {
+        &self.groups[&position.group].checks[position.check].targets[position.target]
+    }
+
+    fn at_mut(&mut self, position: Position) -> &mut CheckedTarget {
+        let group = self.groups.get_mut(&position.group);
+        &mut group.expect("a position has a group").checks[position.check].targets[position.target]
     }
 
     fn count_result(
@@ -233,7 +256,14 @@ impl Checks {
         now: Millis,
     ) -> Option<StateChange> {
         let group = self.groups.get_mut(&position.group)?;
-        if group.checks[position.check].targets[position.target].observe(outcome, now - took) {
+        let target = &mut group.checks[position.check].targets[position.target];
+        if target.is_ignored && matches!(outcome, Outcome::Failed(_)) {
+            if target.note_ignored(outcome, took, now) {
+                group.update_observations();
+            }
+            return None;
+        }
+        if target.observe(outcome, now - took) {
             group.update_observations();
         }
         let check = &mut group.checks[position.check];
@@ -324,19 +354,27 @@ impl Checks {
             .collect()
     }
 
-    /// Returns the state of every checked target, to be written to the state file.
+    /// Returns the states of the checked targets, to be written to the state file. The next process
+    /// takes a saved target's port for open. So a target at an unopened port is saved only if it has
+    /// failures to remember, and no check ignores that port.
     pub fn saved(&self, mode: SaveMode) -> Vec<SavedState> {
         let mut saved = Vec::new();
         for group in self.groups.values() {
             for check in &group.checks {
                 for target in &check.targets {
                     let Streak { state, against } = target.streak;
+                    let run = if mode == SaveMode::Stop { against } else { 0 };
+                    let has_failed = state == CheckState::Failing || run > 0;
+                    let unopened = self.unopened_port_of(target);
+                    if unopened.is_some_and(|it| it.is_ignored_anywhere() || !has_failed) {
+                        continue;
+                    }
                     let line = |state| SavedState {
                         group: group.stick_id,
                         check: check.id,
                         target: target.target.clone(),
                         state,
-                        run: if mode == SaveMode::Stop { against } else { 0 },
+                        run,
                     };
                     let is_passing = if check.definition.rises_manually() {
                         check.watch != Watch::Off
@@ -475,8 +513,10 @@ impl CheckedGroup {
         let first = deciding.flat_map(|check| {
             let is_trusted =
                 check.watch == Watch::PassedBeforeRestart && check.state() == CheckState::Passing;
-            let firsts = check.targets.iter().map(|target| target.first);
-            firsts.filter(move |it| !is_trusted || *it == FirstCheck::Running)
+            let counts = move |it: &&CheckedTarget| {
+                !(is_trusted || it.is_ignored) || it.first == FirstCheck::Running
+            };
+            check.targets.iter().filter(counts).map(|it| it.first)
         });
         self.status.set_first_check(first.max().unwrap_or_default());
         let failed = targets.clone().filter_map(|target| target.failed);

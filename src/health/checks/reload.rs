@@ -1,7 +1,7 @@
 //! Builds the checks of a new configuration. Checks that the reload leaves unchanged keep their
 //! state. At the start of the process, the states are restored from the state file.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use crate::config::{HealthCheck, PlannedTarget, TargetAddr};
@@ -13,7 +13,8 @@ use crate::health::save::SavedState;
 use crate::health::streak::{CheckState, Streak};
 
 use super::{
-    Check, CheckedGroup, CheckedTarget, Checks, Position, TargetKey, Watch, times_in_a_row,
+    Check, CheckedGroup, CheckedTarget, Checks, Position, ServicePort, TargetKey, Watch,
+    times_in_a_row,
 };
 
 impl Checks {
@@ -51,6 +52,7 @@ impl Checks {
             next.groups.insert(id, group);
         }
         next.positions = next.all_positions();
+        next.find_unopened_ports(&self.open_ports());
         next.update_all();
         next
     }
@@ -121,6 +123,8 @@ impl Checks {
             key,
             target: target.clone(),
             serves: serves.clone(),
+            port: ServicePort::of(check, planned),
+            is_ignored: false,
             probe,
             streak,
             history: known.map(|known| known.history.clone()).unwrap_or_default(),
@@ -167,7 +171,7 @@ impl Checks {
     /// Restores the targets' states from the state file, skipping checks that are no longer
     /// configured. Returns the number of failing targets.
     pub fn restore(&mut self, saved: &[SavedState]) -> usize {
-        let mut failing = 0;
+        let (mut failing, mut open) = (0, HashSet::new());
         let groups = self.groups.values_mut();
         let mut groups: HashMap<StickId, &mut CheckedGroup> =
             groups.map(|group| (group.stick_id, group)).collect();
@@ -182,6 +186,7 @@ impl Checks {
             let Some(target) = targets.find(|target| target.target == state.target) else {
                 continue;
             };
+            open.extend(target.port);
             target.streak = Streak::restored(state.state, state.run, definition);
             if state.state == CheckState::Failing {
                 failing += 1;
@@ -194,6 +199,7 @@ impl Checks {
                 check.watch = Watch::PassedBeforeRestart;
             }
         }
+        self.find_unopened_ports(&open);
         self.update_all();
         failing
     }

@@ -13,6 +13,7 @@ use super::virtual_ips::{UNHELD_ADVICE, keepalived_warning};
 use super::{Statistics, cluster_health};
 use crate::config;
 use crate::groups::{FAILURE_LASTS, Group, Status};
+use crate::health::IgnoredPorts;
 use crate::logging::Program;
 use crate::proxy::End;
 use crate::proxy::generation::Generation;
@@ -196,6 +197,11 @@ impl Statistics {
             not_running,
             |line| line,
             "health checks cannot start",
+        ));
+        warnings.extend(limited(
+            self.sources.health.ignored_ports(),
+            |ignored| ignored_ports_warning(generation, ignored),
+            "services have ports that the health checks ignore",
         ));
         warnings.extend(unresolved_names(generation));
         warnings.extend(limited(
@@ -393,6 +399,24 @@ fn failed_targets(generation: &Generation, now: Millis) -> Vec<String> {
             .flatten(),
         |line| line,
         "groups fail their clients",
+    )
+}
+
+/// Returns the warning about ports that the servers have not opened yet. The node stays healthy and
+/// ready, because the other ports work, and another node would do no better.
+fn ignored_ports_warning(generation: &Generation, ignored: IgnoredPorts) -> String {
+    let mut services = generation.config.services.iter();
+    let service = services.find(|it| it.id == ignored.service);
+    let (word, pronoun) = match ignored.ports.len() {
+        1 => ("port", "it"),
+        _ => ("ports", "them"),
+    };
+    format!(
+        "health checks ignore {}{word} {}{} until half of the servers have opened {pronoun} ({})",
+        ignored.protocol.label(),
+        config::show_ports(ignored.ports),
+        service.map_or_default(|it| it.suffix()),
+        ignored.example
     )
 }
 

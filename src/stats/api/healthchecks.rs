@@ -150,6 +150,9 @@ pub struct CheckTarget {
     /// Number of consecutive recent results that contradict `state`. The state changes when this
     /// reaches `fall` or `rise`.
     pub streak: u32,
+    /// Whether the target's failures have no effect, because the service's servers have not opened
+    /// its port yet.
+    pub ignored: bool,
     /// The result of the last check; null before the first check.
     pub last_result: Option<CheckResult>,
     /// The last error, whether the target or this host caused it; null if there was no error.
@@ -272,6 +275,7 @@ impl From<TargetView> for CheckTarget {
             target: target.target.to_string(),
             state: target.streak.state,
             streak: target.streak.against,
+            ignored: target.is_ignored,
             last_result: last.map(|last| last.result),
             duration_seconds: last.map(|last| last.took.as_secs_f64()),
             checked_seconds_ago: last.map(|last| seconds(last.ago)),

@@ -199,6 +199,7 @@ fn check() -> Check {
         target: "192.0.2.1:80".to_owned(),
         state: CheckState::Failing,
         streak: 0,
+        ignored: false,
         last_result: None,
         last_error: Some("connection refused".to_owned()),
         duration_seconds: None,

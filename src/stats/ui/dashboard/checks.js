@@ -61,7 +61,10 @@ function level({ state, last_result: result }) {
   return result === "passed" ? "good" : "warning";
 }
 
-function stateOf({ state, last_result: result, duration_seconds: took }) {
+function stateOf({ state, ignored, last_result: result, duration_seconds: took }) {
+  if (ignored && result === "failed") {
+    return "ignored";
+  }
   if (result === null) {
     return `${state}, not checked yet`;
   }
@@ -70,10 +73,13 @@ function stateOf({ state, last_result: result, duration_seconds: took }) {
 }
 
 /** The last error, if the target is failing or has failed since its last success. */
-function troubleOf({ state, streak, last_result: result, last_error: error, checked_seconds_ago: ago }) {
+function troubleOf({ state, streak, ignored, last_result: result, last_error: error, checked_seconds_ago: ago }) {
   const when = ago === null ? "" : `, checked ${duration(Math.round(ago))} ago`;
   if (result === "not_run") {
     return `This host could not make the check${when}`;
+  }
+  if (ignored && result === "failed") {
+    return `Counts once half of the servers have opened this port: ${error}${when}`;
   }
   if (state === "failing") {
     const back = streak > 0 ? `, passed ${count(streak)} in a row since` : "";
