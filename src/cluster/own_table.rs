@@ -54,7 +54,7 @@ impl OwnTable {
         let restored = save::load_sticks(&path, &shape, SystemTime::now())?;
         let (standalone, own) = (&parts.standalone, node.identity().node);
         let time_alone = standalone.as_time_alone(parts.config, parts.environment, own);
-        let was_standalone = time_alone.is_some();
+        let (table, clock) = (node.fallback().table(), Clock::start());
         if let Some((sticks, since)) = time_alone {
             // These sticks replace the restored ones, which are from before the standalone time.
             log::info!(
@@ -63,24 +63,22 @@ impl OwnTable {
             );
             let downtime = standalone.excused_downtime;
             node.fallback().restore(sticks, downtime, Some(since));
+            // Save at once, because the standalone table is about to be set aside.
+            absence.follow(node);
+            if let Err(error) = save::save_once(table, &path, shape, clock.now()) {
+                log::error!("cannot save the stick table in {}: {error}", path.display());
+            }
         } else {
             absence.restore(node, restored.entries, restored.excused_downtime);
         }
         let saver = TableSaver::start(
-            Arc::clone(node.fallback().table()),
+            Arc::clone(table),
             &path,
             shape,
             parts.config.stick_table_save_interval,
-            Clock::start(),
+            clock,
             &parts.watched_loops,
         )?;
-        // Save at once, because the standalone table is about to be set aside.
-        if was_standalone {
-            absence.follow(node);
-            if let Err(error) = saver.save_now() {
-                log::error!("cannot save the stick table in {}: {error}", path.display());
-            }
-        }
         let ((stop, stopped), followed) = (bounded::<()>(0), Arc::clone(node));
         let save = move || {
             loop {
