@@ -163,13 +163,11 @@ function drainedSentence({ id, label, server_unused: isUnused, server_used_by: o
   if (isUnused) {
     return "Drained: no client is left, the server may be switched off";
   }
-  if (inCluster && other === null) {
-    // A label such as "1 (birch)" is no word for a shell.
-    const word = /^\w[\w./:-]*$/.test(label) ? label : id;
-    return `This group has no client left on this node. To ask all nodes, run \`tcpffee drain ${word} --wait\``;
-  }
   const rest = other === null ? "the server may still have others" : `group ${other} uses the server`;
-  return `This group has no client left on this node, but ${rest}`;
+  // A label such as "1 (birch)" is not one word for a shell.
+  const word = /^\w[\w./:-]*$/.test(label) ? label : id;
+  const advice = inCluster ? `. To ask all nodes, run \`tcpffee drain ${word} --wait\`` : "";
+  return `This group has no client left on this node, but ${rest}${advice}`;
 }
 
 function showFigures({ figures, trends, ended }, series, group) {
