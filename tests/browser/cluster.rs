@@ -23,7 +23,8 @@ fn a_hung_proxy_and_a_hung_witness_are_warned_of() {
     let warns = |node, of| status(node).contains(&warning(of));
 
     (4..=5).for_each(|it| nodes.node(it).pause());
-    eventually_within(Duration::from_secs(60) + PATIENCE, "the warnings", || {
+    // A new leader counts the 60 s again, and a busy machine may cause an election.
+    eventually_within(Duration::from_secs(120) + PATIENCE, "the warnings", || {
         std::thread::sleep(Duration::from_secs(1));
         let warns_of_witness = (1..=3).any(|it| warns(it, 5));
         warns_of_witness && (1..=3).all(|it| warns(it, 4))
@@ -34,7 +35,9 @@ fn a_hung_proxy_and_a_hung_witness_are_warned_of() {
         });
         assert!((1..=3).all(|of| !warns(node, of)), "{}", status(node));
     }
-    assert!(status(1).contains("  does not answer\n"), "{}", status(1));
+    eventually("the table of nodes says so", || {
+        status(1).contains("  does not answer\n")
+    });
 
     let mut browser = open_node(&nodes, 1);
     let state = "#raft-groups tr:nth-child(4) td:last-child";

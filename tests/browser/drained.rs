@@ -26,8 +26,7 @@ fn a_server_with_connections_through_another_node_is_not_called_drained() {
     };
     let mut browser = open_node(&nodes, 1);
     order("drain", &any);
-    let advice =
-        format!("may still have others. To ask all nodes, run tcpffee drain {any} --wait");
+    let advice = format!("may still have others. To ask all nodes, run tcpffee drain {any} --wait");
     browser.wait_text("#groups", &advice);
     wait_status(1, "no client left on this node");
 
