@@ -127,6 +127,23 @@ impl RunningProcess {
             .map_err(|error| Failure::bad_response(&name, &error))
     }
 
+    /// Works like [`RunningProcess::ask`] for a command that older versions lack. Returns `None` if the
+    /// running process is such a version; it has then changed nothing.
+    pub fn ask_if_known<T: DeserializeOwned>(
+        &self,
+        command: Command,
+    ) -> Result<Option<T>, Failure> {
+        let is_unknown = |it: &Failure| {
+            it.lines
+                .first()
+                .is_some_and(|it| it.starts_with(UNKNOWN_COMMAND))
+        };
+        match self.ask(command) {
+            Err(failure) if is_unknown(&failure) => Ok(None),
+            result => result.map(Some),
+        }
+    }
+
     pub fn may_be_running(&self) -> bool {
         self.pid_paths.iter().any(|path| may_be_running(path))
     }

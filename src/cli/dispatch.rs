@@ -8,6 +8,7 @@ use super::run::{demo, run, with_log};
 use crate::cli::arguments::{ClusterTask, ConnectionsTask, SticksTask, Task};
 use crate::control::command::Command;
 use crate::control::order::Order;
+use crate::groups::Status;
 use crate::{cli, logging};
 
 /// Runs the `tcpffee` program with the arguments of this process.
@@ -59,11 +60,7 @@ pub fn main() -> ExitCode {
             preview_reload(&state, arguments.config.as_deref())
         }
         Task::Order(Order::Disable { group, host, keep }) => {
-            set_status(&state, (&group, host.as_deref()), |group| Order::Disable {
-                group,
-                host: None,
-                keep,
-            })
+            set_status(&state, (&group, host.as_deref()), Status::Disabled, keep)
         }
         Task::Order(Order::Enable {
             group, host, wait, ..
@@ -72,7 +69,7 @@ pub fn main() -> ExitCode {
             if wait.wait {
                 cli::enable::enable_when_passing(&state, which, wait.timeout)
             } else {
-                set_status(&state, which, |group| Order::enable(group, None))
+                set_status(&state, which, Status::Up, false)
             }
         }
         Task::Order(order) => send(order.plain()),

@@ -1,4 +1,4 @@
-//! `tcpffee drain`, which may wait until the group has no clients.
+//! `tcpffee drain`, which may wait until a group or a whole machine has no clients.
 
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -7,15 +7,21 @@ use clap::ValueHint;
 
 use super::Exit;
 use super::client::{Failure, RunningProcess};
-use super::orders::order_groups;
+use super::orders::{Ordered, give};
 use super::output::{escaped, print, print_error};
 use super::wait::{NO_ANSWER, Wait};
 use crate::config::StateDir;
 use crate::control::chosen_groups::ChosenGroups;
 use crate::control::command::Command;
-use crate::control::order::{DrainedGroup, Order, time};
-use crate::stats::remaining::Remaining;
-use crate::util::{counted, joined, shell_word};
+use crate::control::order::{StatusOrder, time};
+use crate::groups::{Machine, Status};
+use crate::stats::remaining::{Neighbours, Remaining};
+use crate::util::{counted, joined, listed, shell_word};
+
+/// The maximum number of other groups that a message names.
+const MAX_LISTED: usize = 10;
+
+const OLDER_PROCESS: &str = "the running process is an older version, which does not count the connections of removed groups";
 
 /// The arguments of `tcpffee drain`.
 #[derive(Clone, Debug, PartialEq, Eq, clap::Args)]
@@ -35,10 +41,10 @@ pub struct Drain {
     #[arg(long)]
     unless_last: bool,
     /// Show the remaining clients, and return when the group has no sticks or connections on any
-    /// node
+    /// node; a `disable` stays in force. With --host, also wait for the connections of removed groups
     #[arg(long)]
     wait: bool,
-    /// Give up waiting after this time, such as 90 or 5m, and exit with 1; the group stays Draining
+    /// Give up waiting after this time, such as 90 or 5m, and exit with 1; the group stays out
     #[arg(long, value_name = "SECONDS", requires = "wait", value_parser = time, value_hint = ValueHint::Other)]
     timeout: Option<Duration>,
 }
@@ -47,86 +53,234 @@ pub struct Drain {
 /// left.
 pub fn drain(state: &StateDir, arguments: Drain) -> ExitCode {
     let (process, started) = (RunningProcess::new(state), Instant::now());
-    let result = give_orders(&process, &arguments).and_then(|groups| {
-        if arguments.wait {
-            wait_for_all(&process, &groups, &arguments, started)
-        } else {
-            Ok(Exit::Done)
+    let order = StatusOrder {
+        groups: ChosenGroups::new((&arguments.group, arguments.host.as_deref())),
+        status: Status::Draining,
+        keep: arguments.keep,
+        unless_last: arguments.unless_last,
+        waits: arguments.wait,
+    };
+    let result = give(&process, &order).and_then(|groups| {
+        if !arguments.wait {
+            return Ok(Exit::Done);
         }
+        let watch = Watch {
+            process: &process,
+            groups,
+            host: arguments.host.zip(order.groups.machine()),
+        };
+        watch.run(Wait::new(started, arguments.timeout), arguments.unless_last)
     });
     result.map_or_else(|failure| failure.print(), ExitCode::from)
 }
 
-/// Drains the groups, and prints the results. Returns each group's name, with its stick id if the
-/// process has reported one.
-fn give_orders(
-    process: &RunningProcess,
-    arguments: &Drain,
-) -> Result<Vec<(String, Option<u32>)>, Failure> {
-    let (which, keep) = (
-        (&*arguments.group, arguments.host.as_deref()),
-        arguments.keep,
-    );
-    if !arguments.unless_last {
-        let groups = order_groups(process, which, |group| Order::Drain { group, keep })?;
-        return Ok(groups.into_iter().map(|group| (group, None)).collect());
-    }
-    let groups = ChosenGroups::new(which);
-    let drained: Vec<DrainedGroup> = process.ask(Order::DrainUnlessLast { groups, keep }.into())?;
-    let mut groups = Vec::new();
-    for group in drained {
-        process.print_report(&group.text, &group.lines);
-        let name = if arguments.host.is_some() {
-            group.handle
-        } else {
-            arguments.group.clone()
-        };
-        groups.push((name, Some(group.stick_id)));
-    }
-    Ok(groups)
+/// The groups and the machine for which `drain --wait` waits.
+struct Watch<'p> {
+    process: &'p RunningProcess,
+    groups: Vec<Ordered>,
+    /// The value of `--host`, and the machine that it names.
+    host: Option<(String, Machine)>,
 }
 
-/// Waits until all `groups` are empty. With `--unless-last`, then tests again that other groups can
-/// take the new clients, because another server may have died during the wait.
-fn wait_for_all(
-    process: &RunningProcess,
-    groups: &[(String, Option<u32>)],
-    arguments: &Drain,
-    started: Instant,
-) -> Result<Exit, Failure> {
-    // The line "is empty" tells the operator to stop the server, so it must wait for the second test.
-    let mut held_back = Vec::new();
-    for (group, id) in groups {
-        match wait(process, (group, *id), arguments, started)? {
-            Some(report) if arguments.unless_last => held_back.push(report),
-            Some(report) => print(&report),
-            None => {
-                // After a timeout, the operator may cut the remaining clients and stop the server.
-                if arguments.unless_last
-                    && let Err(failure) = refuse_last_server(process, groups)
-                {
-                    let _ = failure.print(); // the timeout decides the exit code
-                }
-                return Ok(Exit::Refused);
+/// The result of one poll.
+enum Progress {
+    /// Everything is empty. Each entry has a subject, such as `group birch`, and its warnings.
+    Empty(Vec<(String, Vec<String>)>),
+    /// The first group, or else the machine, that still has clients.
+    Busy(Busy),
+    UpAgain(String),
+}
+
+#[derive(Default)]
+struct Busy {
+    subject: String,
+    summary: String,
+    remedy: Option<String>,
+    /// Whether waiting cannot help, so that the remedy is shown at once.
+    needs_remedy: bool,
+}
+
+impl Watch<'_> {
+    /// Waits until everything is empty. With `unless_last`, then tests again that other groups can
+    /// take the new clients, because another server may have died during the wait.
+    fn run(mut self, mut wait: Wait, unless_last: bool) -> Result<Exit, Failure> {
+        let Some(mut empty) = self.await_empty(&mut wait)? else {
+            // After a timeout, the operator may cut the remaining clients and stop the server.
+            if unless_last && let Err(failure) = refuse_last_server(self.process, &self.groups) {
+                let _ = failure.print(); // the timeout decides the exit code
             }
+            return Ok(Exit::Refused);
+        };
+        // The line "is empty" tells the operator to stop the server, so it comes last.
+        if unless_last {
+            refuse_last_server(self.process, &self.groups)?;
+        }
+        if let Some((_, warnings)) = empty.last_mut().filter(|_| self.host.is_none()) {
+            warnings.extend(self.warning_about_neighbours());
+        }
+        for (subject, warnings) in empty {
+            let warnings = Vec::from_iter(warnings.iter().map(|it| format!("warning: {it}")));
+            let text = format!("{subject} is empty after {}", wait.waited());
+            self.process.print_report(&text, &warnings);
+        }
+        Ok(Exit::Done)
+    }
+
+    /// Returns the content of [`Progress::Empty`]. If the wait times out, or a group is Up again,
+    /// prints the error and returns `None`.
+    fn await_empty(
+        &mut self,
+        wait: &mut Wait,
+    ) -> Result<Option<Vec<(String, Vec<String>)>>, Failure> {
+        let (mut progress, mut busy) = (Some(self.poll()?), Busy::default());
+        let (mut was_empty, mut has_advised) = (false, false);
+        loop {
+            let summary = match progress {
+                Some(Progress::UpAgain(group)) => {
+                    print_error(&format!(
+                        "group {group} is Up again, so the drain has ended"
+                    ));
+                    return Ok(None);
+                }
+                // Finish only if two polls in a row find no client, because other nodes may have only
+                // just learnt of the drain.
+                Some(Progress::Empty(empty)) if was_empty => return Ok(Some(empty)),
+                Some(Progress::Empty(mut empty)) => {
+                    busy = Busy {
+                        subject: empty.pop().map_or_default(|it| it.0),
+                        ..Busy::default()
+                    };
+                    None
+                }
+                Some(Progress::Busy(now)) => {
+                    busy = now;
+                    Some(busy.summary.clone())
+                }
+                None if busy.summary.is_empty() => Some(NO_ANSWER.to_owned()),
+                None => Some(format!("{}; {NO_ANSWER}", busy.summary)),
+            };
+            was_empty = summary.is_none();
+            if let Some(summary) = summary {
+                let subject = &busy.subject;
+                let remedy = busy.remedy.as_ref().map(|it| self.process.with_options(it));
+                if wait.has_timed_out() {
+                    // `rolling-release.yml` looks for the words "is not empty".
+                    print_error(&format!(
+                        "{subject} is not empty after {}: {summary}",
+                        wait.waited()
+                    ));
+                    remedy.iter().for_each(|it| print_error(it));
+                    return Ok(None);
+                }
+                let prefix = self
+                    .host
+                    .as_ref()
+                    .map_or_default(|_| format!("{subject}: "));
+                wait.show_progress(prefix + &summary);
+                if busy.needs_remedy && !std::mem::replace(&mut has_advised, true) {
+                    remedy.iter().for_each(|it| print(it));
+                }
+            }
+            progress = wait.poll(|| self.poll())?;
         }
     }
-    if arguments.unless_last {
-        refuse_last_server(process, groups)?;
+
+    fn poll(&mut self) -> Result<Progress, Failure> {
+        let mut empty = Vec::new();
+        for group in &mut self.groups {
+            let left = ask_remaining(self.process, group)?;
+            group.stick_id = Some(left.stick_id);
+            let subject = format!("group {}", group.name);
+            if left.is_up {
+                return Ok(Progress::UpAgain(group.name.clone()));
+            } else if let Some(summary) = summary(&left) {
+                return Ok(Progress::Busy(Busy {
+                    subject,
+                    summary,
+                    remedy: remedy(&group.name, &left),
+                    needs_remedy: left.everybody.is_some(),
+                }));
+            }
+            empty.push((subject, left.warnings));
+        }
+        let Some((host, machine)) = &self.host else {
+            return Ok(Progress::Empty(empty));
+        };
+        let subject = format!("host {host}");
+        let neighbours = self.ask_neighbours(Some(machine.clone()))?;
+        let neighbours = neighbours.unwrap_or_else(|| Neighbours {
+            warnings: [OLDER_PROCESS.to_owned()].into(),
+            ..Neighbours::default()
+        });
+        let busy = Vec::from_iter(
+            connections_of(&neighbours)
+                .into_iter()
+                .chain(neighbours.doubts),
+        );
+        if !busy.is_empty() {
+            let first = neighbours.connections.keys().next();
+            return Ok(Progress::Busy(Busy {
+                subject,
+                summary: busy.join("; "),
+                remedy: first.map(|it| close_remedy(&escaped(it))),
+                needs_remedy: false,
+            }));
+        }
+        let (subject, mut warnings) = empty.pop().unwrap_or((subject, Vec::new()));
+        warnings.retain(|it| !neighbours.warnings.contains(it));
+        warnings.extend(neighbours.warnings);
+        empty.push((subject, warnings));
+        Ok(Progress::Empty(empty))
     }
-    held_back.iter().for_each(|report| print(report));
-    Ok(Exit::Done)
+
+    /// Returns `None` if the running process is too old to know the question.
+    fn ask_neighbours(&self, machine: Option<Machine>) -> Result<Option<Neighbours>, Failure> {
+        let drained = self.groups.iter().filter_map(|it| it.stick_id).collect();
+        self.process
+            .ask_if_known(Command::Neighbours { machine, drained })
+    }
+
+    /// Returns a warning if other groups have connections to the machine of the drained group.
+    fn warning_about_neighbours(&self) -> Option<String> {
+        let unknown = |why: &str| format!("other groups may still use its machine: {why}");
+        let Ok(neighbours) = self.ask_neighbours(None) else {
+            return Some(unknown(NO_ANSWER));
+        };
+        let neighbours = neighbours?;
+        let Some(connections) = connections_of(&neighbours) else {
+            return neighbours.doubts.first().map(|it| unknown(it));
+        };
+        let commands = neighbours
+            .addresses
+            .iter()
+            .map(|it| format!("`tcpffee drain --host {it} --wait`"));
+        Some(format!(
+            "its machine still has {connections}; before you switch it off, run {}",
+            joined(commands)
+        ))
+    }
+}
+
+/// Describes the connections of other groups, if there are any.
+fn connections_of(neighbours: &Neighbours) -> Option<String> {
+    let describe = |(group, &count): (&String, &u64)| {
+        format!(
+            "{} of group {}",
+            counted(count, "connection"),
+            escaped(group)
+        )
+    };
+    let groups = &neighbours.connections;
+    (!groups.is_empty()).then(|| listed(groups.iter().map(describe), MAX_LISTED))
 }
 
 /// Fails if one of the drained `groups` has the last working server for its new clients.
 /// `rolling-release.yml` looks for the words "do not stop".
-fn refuse_last_server(
-    process: &RunningProcess,
-    groups: &[(String, Option<u32>)],
-) -> Result<(), Failure> {
+fn refuse_last_server(process: &RunningProcess, groups: &[Ordered]) -> Result<(), Failure> {
     let mut lines = Vec::new();
-    for (group, id) in groups {
-        match ask_remaining(process, group, *id)?.is_last_working {
+    for ordered in groups {
+        let group = &ordered.name;
+        match ask_remaining(process, ordered)?.is_last_working {
             Some(true) => lines.push(process.with_options(&format!(
                 "do not stop the server of group {group}: no group that could take its new clients \
                  is Up; `tcpffee enable {}` brings it back",
@@ -149,65 +303,11 @@ fn refuse_last_server(
     }
 }
 
-fn ask_remaining(
-    process: &RunningProcess,
-    group: &str,
-    stick_id: Option<u32>,
-) -> Result<Remaining, Failure> {
-    let group = group.to_owned();
-    process.ask(Command::Remaining { group, stick_id })
-}
-
-/// Waits until `group` is empty, and returns the report about that. If the wait times out, or the
-/// group is Up again, prints the error and returns `None`.
-fn wait(
-    process: &RunningProcess,
-    (group, stick_id): (&str, Option<u32>),
-    arguments: &Drain,
-    started: Instant,
-) -> Result<Option<String>, Failure> {
-    let request = |stick_id| ask_remaining(process, group, stick_id);
-    let mut last = request(stick_id)?;
-    let mut wait = Wait::new(started, arguments.timeout);
-    let (mut was_empty, mut is_first_line) = (false, true);
-    loop {
-        let (waited, summary) = (wait.waited(), summary(&last));
-        if last.is_up {
-            print_error(&format!(
-                "group {group} is Up again, so the drain has ended"
-            ));
-            return Ok(None);
-        }
-        // Finish only if two polls in a row find the group empty, because other nodes may have only
-        // just learnt of the drain.
-        if std::mem::replace(&mut was_empty, summary.is_none()) && summary.is_none() {
-            let mut lines = vec![format!("group {group} is empty after {waited}")];
-            lines.extend(last.warnings.iter().map(|it| format!("  warning: {it}")));
-            return Ok(Some(lines.join("\n")));
-        }
-        if let Some(summary) = summary {
-            if wait.has_timed_out() {
-                print_error(&format!(
-                    "group {group} is not empty after {waited}: {summary}"
-                ));
-                if let Some(remedy) = remedy(group, &last) {
-                    print_error(&process.with_options(&remedy));
-                }
-                return Ok(None);
-            }
-            wait.show_progress(summary);
-            if std::mem::take(&mut is_first_line)
-                && last.everybody.is_some()
-                && let Some(remedy) = remedy(group, &last)
-            {
-                print(&process.with_options(&remedy));
-            }
-        }
-        match wait.poll(|| request(Some(last.stick_id)))? {
-            Some(now) => last = now,
-            None => last.doubts = vec![NO_ANSWER.to_owned()],
-        }
-    }
+fn ask_remaining(process: &RunningProcess, group: &Ordered) -> Result<Remaining, Failure> {
+    process.ask(Command::Remaining {
+        group: group.name.clone(),
+        stick_id: group.stick_id,
+    })
 }
 
 /// Returns a line with the command that empties a draining group, if the group still has clients.
@@ -217,16 +317,19 @@ fn remedy(group: &str, left: &Remaining) -> Option<String> {
             "  this stick never expires; use `tcpffee sticks move '{key}' GROUP --close`"
         ));
     }
-    let group = shell_word(group);
     if left.sticks > 0 {
+        let group = shell_word(group);
         return Some(format!(
             "  clients stay as long as they keep returning; `tcpffee sticks rebalance --group {group}` \
              moves the idle ones; `--close` also cuts connections"
         ));
     }
-    (left.connections > 0).then(|| {
-        format!("  `tcpffee connections close --group {group}` closes a node's connections")
-    })
+    (left.connections > 0).then(|| close_remedy(group))
+}
+
+fn close_remedy(group: &str) -> String {
+    let group = shell_word(group);
+    format!("  `tcpffee connections close --group {group}` closes a node's connections")
 }
 
 /// Describes the sticks and connections that a draining group still has. Returns `None` if the

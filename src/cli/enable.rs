@@ -8,12 +8,13 @@ use std::time::{Duration, Instant};
 
 use super::Exit;
 use super::client::{Failure, RunningProcess};
-use super::orders::chosen_groups;
+use super::orders::names_of;
 use super::output::{escaped, print};
 use super::wait::{NO_ANSWER, Wait};
 use crate::config::StateDir;
+use crate::control::chosen_groups::ChosenGroups;
 use crate::control::command::{Command, WaitStart};
-use crate::control::order::Order;
+use crate::control::order::{Order, OrderedGroup};
 use crate::stats::comeback::Comeback;
 
 /// The two periods in which `enable --wait` waits.
@@ -71,7 +72,7 @@ fn run(
     timeout: Option<Duration>,
 ) -> Result<(), Failure> {
     let started = Instant::now();
-    let names = chosen_groups(process, which)?;
+    let names = names_of(process, ChosenGroups::new(which))?;
     let groups = names.iter().map(|name| ask(process, name, None));
     let groups = groups.collect::<Result<Vec<_>, _>>()?;
     let mut wait = Wait::new(started, timeout);
@@ -135,15 +136,14 @@ fn enable(
     groups: &[Comeback],
 ) -> Result<Vec<Comeback>, Failure> {
     let give_orders = || {
-        for group in groups {
-            let order = Order::enable(group.handle.clone(), Some(group.begun));
-            if let Err(failure) = process.order(order.into()) {
-                let now = ask_again(process, groups)?;
-                let is_overruled = now.iter().any(|it| it.is_overruled);
-                return if is_overruled { Ok(now) } else { Err(failure) };
-            }
+        let given = give_all(process, groups);
+        let now = ask_again(process, groups)?;
+        let is_overruled = now.iter().any(|it| it.is_overruled);
+        if is_overruled {
+            Ok(now)
+        } else {
+            given.map(|()| now)
         }
-        ask_again(process, groups)
     };
     print(&format!(
         "{}: all checks have passed; enabling",
@@ -154,6 +154,25 @@ fn enable(
         result = wait.poll(give_orders)?.map_or(result, Ok);
     }
     result
+}
+
+/// Sends the orders that enable `groups`, and prints their results. Several groups share one
+/// order, unless the process is too old for that.
+fn give_all(process: &RunningProcess, groups: &[Comeback]) -> Result<(), Failure> {
+    let awaited = Vec::from_iter(groups.iter().map(|it| (it.handle.clone(), it.begun)));
+    let order = Order::EnableAwaited(awaited.clone());
+    if groups.len() > 1
+        && let Some(results) = process.ask_if_known::<Vec<OrderedGroup>>(order.into())?
+    {
+        results
+            .iter()
+            .for_each(|it| process.print_report(&it.text, &it.lines));
+        return Ok(());
+    }
+    for (group, begun) in awaited {
+        let _ = process.order(Order::enable(group, Some(begun)).into())?;
+    }
+    Ok(())
 }
 
 fn ask(

@@ -1,5 +1,6 @@
 //! Commands that need preparation before they are sent to the running process. `reload --dry-run`
-//! reads the file given by `--config`, and `--host` is expanded into that host's groups.
+//! reads the file given by `--config`, and `drain`, `disable` and `enable` take the form that the
+//! running version understands.
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -10,7 +11,8 @@ use super::output::{print, print_error};
 use crate::config::{self, StateDir};
 use crate::control::chosen_groups::ChosenGroups;
 use crate::control::command::Command;
-use crate::control::order::{Draft, Order};
+use crate::control::order::{Draft, Order, OrderedGroup, StatusOrder};
+use crate::groups::Status;
 
 /// Prints what a reload would change. If `file` is given, its text is sent with the command,
 /// because the running process may not be allowed to read the file. If no process is running,
@@ -42,17 +44,53 @@ pub(super) fn preview_reload(state: &StateDir, file: Option<&Path>) -> ExitCode 
     }
 }
 
-/// Sends a drain, disable or enable command for `group`, or for every group of `host` if a host is
-/// given. Returns the groups for which a command was sent.
-pub(super) fn order_groups(
-    process: &RunningProcess,
-    which: (&str, Option<&str>),
-    order: impl Fn(String) -> Order,
-) -> Result<Vec<String>, Failure> {
-    let groups = chosen_groups(process, which)?;
-    for group in &groups {
+/// A group that has got an order.
+pub(super) struct Ordered {
+    /// The name or number by which messages refer to the group.
+    pub name: String,
+    /// The id that finds the group even after a reload, if the process has reported it.
+    pub stick_id: Option<u32>,
+}
+
+/// Sends a `drain`, `disable` or `enable`, and prints its results.
+pub(super) fn give(process: &RunningProcess, order: &StatusOrder) -> Result<Vec<Ordered>, Failure> {
+    let typed = match &order.groups {
+        ChosenGroups::Group(group) => Some(group),
+        ChosenGroups::Host { .. } => None,
+    };
+    if typed.is_some() && !order.unless_last && !order.waits {
+        return give_one_by_one(process, order);
+    }
+    let results: Vec<OrderedGroup> =
+        match process.ask_if_known(Order::SetStatus(order.clone()).into())? {
+            Some(results) => results,
+            None if order.unless_last => {
+                let (groups, keep) = (order.groups.clone(), order.keep);
+                process.ask(Order::DrainUnlessLast { groups, keep }.into())?
+            }
+            None => return give_one_by_one(process, order),
+        };
+    let mut groups = Vec::new();
+    for group in results {
+        process.print_report(&group.text, &group.lines);
+        groups.push(Ordered {
+            name: typed.cloned().unwrap_or(group.handle),
+            stick_id: Some(group.stick_id),
+        });
+    }
+    Ok(groups)
+}
+
+/// Sends a command for each group of `order`, in the form that all versions understand.
+fn give_one_by_one(process: &RunningProcess, order: &StatusOrder) -> Result<Vec<Ordered>, Failure> {
+    let mut groups = Vec::new();
+    for name in names_of(process, order.groups.clone())? {
         // A refused order is an error, and an accepted one has the exit code 0.
-        let _ = process.order(order(group.clone()).into())?;
+        let _ = process.order(order.for_one(name.clone()).into())?;
+        groups.push(Ordered {
+            name,
+            stick_id: None,
+        });
     }
     Ok(groups)
 }
@@ -61,18 +99,23 @@ pub(super) fn order_groups(
 pub(super) fn set_status(
     state: &StateDir,
     which: (&str, Option<&str>),
-    order: impl Fn(String) -> Order,
+    status: Status,
+    keep: bool,
 ) -> ExitCode {
-    let result = order_groups(&RunningProcess::new(state), which, order);
+    let order = StatusOrder {
+        keep,
+        ..StatusOrder::new(ChosenGroups::new(which), status)
+    };
+    let result = give(&RunningProcess::new(state), &order);
     result.map_or_else(|failure| failure.print(), |_| Exit::Done.into())
 }
 
-/// Returns `group`, or every group of `host` if a host is given.
-pub(super) fn chosen_groups(
+/// Returns the name or number of each chosen group.
+pub(super) fn names_of(
     process: &RunningProcess,
-    which: (&str, Option<&str>),
+    groups: ChosenGroups,
 ) -> Result<Vec<String>, Failure> {
-    match ChosenGroups::new(which) {
+    match groups {
         ChosenGroups::Group(group) => Ok(vec![group]),
         ChosenGroups::Host { host, addresses } => {
             process.ask(Command::GroupsAt { host, addresses })

@@ -1,6 +1,7 @@
 //! State that two threads share: the supervisor, which changes this node's groups, and the sync
 //! thread, which compares the groups with the Raft log.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -118,6 +119,11 @@ impl GroupLink {
         others
             .flat_map(|(_, found)| found.iter().copied())
             .collect()
+    }
+
+    /// Returns the identities (hashes of names or targets) of the other members' groups.
+    pub fn identities_of_others(&self) -> BTreeSet<u64> {
+        super::orders::identities_of_others(&self.log(), self.node.identity().node)
     }
 
     /// Returns whether the Raft log lists server addresses that this node has found through

@@ -233,11 +233,25 @@ impl Orders {
     /// Queues the order that each heir inherits. The order is taken from the Raft log, because this
     /// node's copy may be outdated. A newer order for the heir stays: an operator may have given it
     /// on a node that has renamed the service earlier.
-    fn pass_on_to_heirs(&mut self, logged: &BTreeMap<u64, LoggedOrder>) {
+    ///
+    /// A group that has only lost a port lives on, and may get orders of its own. So only the first
+    /// node that has its heir passes the order on.
+    fn pass_on_to_heirs(&mut self, groups: &[OwnOrder], log: &LogView, own: NodeId) {
+        if self.heirs.is_empty() {
+            return;
+        }
+        let (logged, of_others) = (&log.roles.orders, identities_of_others(log, own));
+        let here = BTreeMap::from_iter(groups.iter().map(|it| (it.order.group, it.order)));
         // An entry without a status only records that an order has ended with its group.
         let rank = |it: &LoggedOrder| it.order.status.map(|_| it.at);
         for (old, heir) in std::mem::take(&mut self.heirs) {
-            if let Some(old) = logged.get(&old)
+            if here.contains_key(&old) && of_others.contains(&heir) {
+                // A starting node gives the heir its saved order before it knows that it is late.
+                let has_inherited = here.get(&heir).is_some_and(|it| it.keeps_out());
+                if has_inherited && self.latest(heir, logged).is_none() {
+                    self.derive(GroupOrder::kept(heir, None), logged);
+                }
+            } else if let Some(old) = logged.get(&old)
                 && logged.get(&heir).is_none_or(|own| rank(own) < rank(old))
             {
                 self.derive(inherited(old.order, heir), logged);
@@ -331,7 +345,7 @@ impl Orders {
             unsent.is_from_operator() && identities.any(|it| it == unsent.order.group)
         };
         self.forget_done(logged, waits);
-        self.pass_on_to_heirs(logged);
+        self.pass_on_to_heirs(groups, log, own);
         // An earlier process may have removed a group while it had no leader.
         if self.followed.is_none() && !groups.is_empty() {
             let plain = logged.iter().filter(|(_, it)| it.order.is_plain());
@@ -443,6 +457,13 @@ impl Orders {
             .map(op)
             .collect()
     }
+}
+
+/// Returns the identities of the groups that the members other than `own` have stated in the Raft log.
+pub(super) fn identities_of_others(log: &LogView, own: NodeId) -> BTreeSet<u64> {
+    let others = log.agreed.members.iter().filter(|(node, _)| **node != own);
+    let stated = others.flat_map(|(_, it)| &it.config.groups);
+    stated.filter_map(|it| it.identity).collect()
 }
 
 /// Returns `order` for the group `heir`. An `enable` only ends the heir's order, and does not

@@ -4,7 +4,7 @@ use std::net::{IpAddr, ToSocketAddrs};
 
 use serde::{Deserialize, Serialize};
 
-use crate::groups::{Group, Groups};
+use crate::groups::{Group, Groups, Machine};
 
 /// The operator's choice of groups. The running process looks the groups up when it carries out the
 /// command, so a reload that is earlier in its queue cannot mix them up.
@@ -36,6 +36,14 @@ impl ChosenGroups {
             .map(|it| it.ip().to_canonical())
             .collect();
         ChosenGroups::Host { host, addresses }
+    }
+
+    /// Returns the machine, if the choice is a `--host`.
+    pub fn machine(&self) -> Option<Machine> {
+        match self {
+            ChosenGroups::Group(_) => None,
+            ChosenGroups::Host { host, addresses } => Some(Machine::new(host, addresses)),
+        }
     }
 
     /// Returns the chosen groups.

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::order::Order;
 use super::stick_line::ExportPosition;
 use super::{ConnectionsFilter, Response, SticksQuery};
+use crate::groups::Machine;
 use crate::util::clock::Millis;
 
 /// A command that a client can send over the control socket.
@@ -40,6 +41,14 @@ pub(crate) enum Command {
         /// The id by which the stick table refers to the group, taken from an earlier response. It
         /// identifies the group even after a reload has renumbered or removed it.
         stick_id: Option<u32>,
+    },
+    /// Report which other groups, also removed ones, have connections to the machine of drained
+    /// groups. 0.8.0 and earlier versions lack this command.
+    Neighbours {
+        /// The machine of `--host`. With `None`, the machine is that of the `drained` groups.
+        machine: Option<Machine>,
+        /// The stick ids of the groups that are left out.
+        drained: Vec<u32>,
     },
     /// Report what `enable --wait` must still wait for.
     Comeback {
@@ -118,7 +127,7 @@ impl std::fmt::Display for Command {
             Command::Sticks(_) => f.write_str("sticks"),
             Command::SticksExport { .. } => f.write_str("sticks export"),
             Command::Connections { .. } => f.write_str("connections"),
-            Command::Remaining { .. } => f.write_str("drain --wait"),
+            Command::Remaining { .. } | Command::Neighbours { .. } => f.write_str("drain --wait"),
             Command::Comeback { .. } => f.write_str("enable --wait"),
             Command::Explain(_) => f.write_str("explain"),
             Command::GroupsAt { .. } => f.write_str("--host"),
@@ -152,6 +161,9 @@ pub(crate) trait StatusSource: Send + Sync {
 
     /// Returns the sticks and connections that a group still has, for [`Command::Remaining`].
     fn remaining(&self, group: &str, stick_id: Option<u32>) -> Response;
+
+    /// Returns the other groups' connections to a machine, for [`Command::Neighbours`].
+    fn neighbours(&self, machine: Option<Machine>, drained: &[u32]) -> Response;
 
     /// Returns what `enable --wait` must still wait for, for [`Command::Comeback`].
     fn comeback(&self, group: &str, begun: Option<WaitStart>) -> Response;

@@ -15,8 +15,10 @@ use super::command::{SeenOrders, WaitStart};
 use super::import::ImportStep;
 use super::rebalance::RebalanceStep;
 use super::{EXIT_FAILED, Response, ResponseKind};
+use crate::groups::Status;
 use crate::proxy::{Selection, View};
 use crate::stick_table::AddressFilter;
+use crate::util::listed;
 use crate::util::node_hosts::with_hosts;
 
 /// The capacity of the queue that carries commands such as reload and stop to the supervisor. When
@@ -26,6 +28,9 @@ pub const MAX_PENDING_ORDERS: usize = 64;
 /// The maximum number of responses that wait to be written to one client of the control socket.
 /// Further progress messages are dropped.
 pub(super) const MAX_PENDING_RESPONSES: usize = 64;
+
+/// The maximum number of groups that the log names for one command.
+const MAX_NAMED_GROUPS: usize = 5;
 
 /// Shown at the end of the help of `disable` and `enable`.
 const GROUP_HELP: &str = "\
@@ -86,10 +91,17 @@ pub(crate) enum Order {
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         keep: bool,
     },
-    /// `tcpffee drain --unless-last`: drain all chosen groups, or none. The response has a
-    /// [`DrainedGroup`] for each group.
+    /// `tcpffee drain --unless-last`, in the form of 0.8.0 and earlier versions.
     #[command(skip)]
     DrainUnlessLast { groups: ChosenGroups, keep: bool },
+    /// `tcpffee drain`, `disable` or `enable` for all chosen groups, or none. The response has an
+    /// [`OrderedGroup`] for each group. 0.8.0 and earlier versions lack this command.
+    #[command(skip)]
+    SetStatus(StatusOrder),
+    /// The end of `tcpffee enable --host --wait`: enable all these groups, or none if one of them has
+    /// got a later order. The response is that of `SetStatus`, and older versions lack it too.
+    #[command(skip)]
+    EnableAwaited(Vec<(String, WaitStart)>),
     /// Send no clients to a group; its clients get another group when they connect next
     ///
     /// The group becomes Disabled. Open connections are cut only if the group has
@@ -186,14 +198,71 @@ pub(crate) struct EnableWait {
     pub timeout: Option<Duration>,
 }
 
-/// The result of `tcpffee drain --unless-last` for one group.
+/// A `tcpffee drain`, `disable` or `enable` with its options.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct StatusOrder {
+    pub groups: ChosenGroups,
+    pub status: Status,
+    pub keep: bool,
+    pub unless_last: bool,
+    /// Whether this is `drain --wait`, which leaves a `disable` in force.
+    pub waits: bool,
+}
+
+impl StatusOrder {
+    /// Creates the command without options.
+    pub fn new(groups: ChosenGroups, status: Status) -> StatusOrder {
+        StatusOrder {
+            groups,
+            status,
+            keep: false,
+            unless_last: false,
+            waits: false,
+        }
+    }
+
+    /// Returns this command for one `group`, in the form that all versions understand. That form has
+    /// no option but `--keep`.
+    pub fn for_one(&self, group: String) -> Order {
+        let keep = self.keep;
+        match self.status {
+            Status::Up => Order::enable(group, None),
+            Status::Draining => Order::Drain { group, keep },
+            Status::Disabled => Order::Disable {
+                group,
+                host: None,
+                keep,
+            },
+        }
+    }
+}
+
+impl std::fmt::Display for StatusOrder {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let keep = if self.keep { " --keep" } else { "" };
+        let unless_last = if self.unless_last {
+            " --unless-last"
+        } else {
+            ""
+        };
+        write!(
+            f,
+            "{} {}{keep}{unless_last}",
+            self.status.command(),
+            self.groups
+        )
+    }
+}
+
+/// The result of a [`StatusOrder`] for one group.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct DrainedGroup {
+pub(crate) struct OrderedGroup {
     /// The number or name by which commands find the group.
     pub handle: String,
     /// The id by which `--wait` finds the group, even after a reload has renumbered it.
     pub stick_id: u32,
-    /// The sentence that a plain `drain` prints for the group.
+    /// The sentence that the command prints for the group.
     pub text: String,
     /// The detail lines that are printed below `text`.
     pub lines: Vec<String>,
@@ -217,6 +286,29 @@ impl Order {
             wait: Box::default(),
             stick_id: begun.map(|it| it.stick_id),
             seen: begun.and_then(|it| it.orders),
+        }
+    }
+
+    /// Returns whether the command acts on groups, sticks or connections, which a witness lacks.
+    pub fn concerns_clients(&self) -> bool {
+        match self {
+            Order::Drain { .. }
+            | Order::DrainUnlessLast { .. }
+            | Order::SetStatus(_)
+            | Order::EnableAwaited(_)
+            | Order::Disable { .. }
+            | Order::Enable { .. }
+            | Order::SticksRemove { .. }
+            | Order::SticksMove { .. }
+            | Order::SticksImport(_)
+            | Order::SticksRebalance(_)
+            | Order::ConnectionsClose(_) => true,
+            Order::Reload
+            | Order::ReloadWith { .. }
+            | Order::Upgrade
+            | Order::Evacuate { .. }
+            | Order::Stop
+            | Order::ClusterForm { .. } => false,
         }
     }
 
@@ -263,6 +355,14 @@ impl std::fmt::Display for Order {
             }
             Order::Disable { group, keep, .. } => {
                 write!(f, "disable {group}{}", option(keep, " --keep"))
+            }
+            Order::SetStatus(order) => order.fmt(f),
+            Order::EnableAwaited(groups) => {
+                write!(
+                    f,
+                    "enable {}",
+                    listed(groups.iter().map(|it| &it.0), MAX_NAMED_GROUPS)
+                )
             }
             Order::Enable { group, .. } => write!(f, "enable {group}"),
             Order::SticksRemove { key } => write!(f, "sticks remove {key}"),

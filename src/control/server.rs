@@ -354,6 +354,9 @@ impl Server {
             (Command::Remaining { group, stick_id }, Some(source)) => {
                 source.remaining(&group, stick_id)
             }
+            (Command::Neighbours { machine, drained }, Some(source)) => {
+                source.neighbours(machine, &drained)
+            }
             (Command::Comeback { group, begun }, Some(source)) => source.comeback(&group, begun),
         };
         write(stream, &response)

@@ -429,6 +429,10 @@ impl StatusSource for Fake {
         Response::failed(UNKNOWN_COMMAND)
     }
 
+    fn neighbours(&self, _: Option<crate::groups::Machine>, _: &[u32]) -> Response {
+        Response::failed(UNKNOWN_COMMAND)
+    }
+
     fn comeback(&self, _: &str, _: Option<WaitStart>) -> Response {
         Response::failed(UNKNOWN_COMMAND)
     }

@@ -16,7 +16,7 @@ use super::state::StateCell;
 use super::target::TargetState;
 use super::udp::LastTime;
 use super::{Group, SharedStatus, Status, StickId};
-use super::{ServiceLoad, TargetRange, Targets};
+use super::{RemovedGroups, ServiceLoad, TargetRange, Targets};
 use crate::config::{BackupRank, Balance, GroupId, ServiceId, TargetAddr};
 use crate::util::clock::Millis;
 use crate::util::locks::Lock;
@@ -309,6 +309,7 @@ pub struct GroupRegistry {
     /// client stays at that server address when the group is renumbered.
     names: Mutex<HashMap<(StickId, String), Arc<NameAddresses>>>,
     services: Mutex<HashMap<ServiceId, Arc<ServiceLoad>>>,
+    pub(crate) removed: Arc<RemovedGroups>,
     /// The health page's current warnings about `discover` and about the addresses of the targets'
     /// host names.
     pub(crate) address_warnings: ArcSwap<Vec<String>>,
@@ -326,6 +327,7 @@ impl GroupRegistry {
             ranges: Mutex::default(),
             names: Mutex::default(),
             services: Mutex::default(),
+            removed: Arc::default(),
             address_warnings: ArcSwap::default(),
         }
     }

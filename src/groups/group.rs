@@ -8,11 +8,10 @@ use std::time::Duration;
 use super::standing_order::OrderCell;
 use super::state::StateCell;
 use super::{
-    FirstCheck, GroupCounters, HOLD_REASON, SharedStatus, StandingOrder, Status, StickId, Target,
-    Targets, override_reason,
+    FirstCheck, GroupCounters, HOLD_REASON, Machine, SharedStatus, StandingOrder, Status, StickId,
+    Target, Targets, override_reason,
 };
-use crate::config::addresses::plain_name;
-use crate::config::{BackupRank, GroupId, GroupSettings, ServiceId, TargetAddr};
+use crate::config::{BackupRank, GroupId, GroupSettings, ServiceId};
 use crate::net::address::Port;
 use crate::util::clock::Millis;
 
@@ -299,9 +298,6 @@ impl Group {
     /// Returns whether any target of the group has the host name `name`, or currently uses one of
     /// the `addresses`.
     pub(crate) fn is_at(&self, name: &str, addresses: &[IpAddr]) -> bool {
-        self.targets.firsts().any(|(_, target)| {
-            let has_name = matches!(&target.configured, TargetAddr::Name { host, .. } if plain_name(host) == plain_name(name));
-            has_name || target.first(|_| true).is_some_and(|it| addresses.contains(&it.ip().to_canonical()))
-        })
+        Machine::of([self]).overlaps(&Machine::new(name, addresses))
     }
 }

@@ -44,6 +44,15 @@ impl Status {
         self != Status::Disabled
     }
 
+    /// Returns the name of the `tcpffee` command that gives a group this status.
+    pub(crate) fn command(self) -> &'static str {
+        match self {
+            Status::Up => "enable",
+            Status::Draining => "drain",
+            Status::Disabled => "disable",
+        }
+    }
+
     pub(super) fn from_number(number: u64) -> Status {
         match number {
             0 => Status::Up,

@@ -97,7 +97,7 @@ impl Generation {
         };
         Generation {
             number,
-            groups: Groups::of(config.groups.iter().map(build).collect(), &config),
+            groups: Groups::of(config.groups.iter().map(build).collect(), &config, registry),
             services: config.services.iter().map(service).collect(),
             service_keys: config.service_keys(),
             labels: OnceLock::new(),

@@ -197,7 +197,6 @@ impl Proxy {
         let shared = Arc::new(Shared {
             generation: ArcSwap::from_pointee(empty),
             access: AccessLists::default(),
-            removed_names: Default::default(),
             sticks: Sticks::new(parts.sticks),
             registry: parts.registry,
             key_type: parts.key_type,
@@ -414,8 +413,7 @@ impl Proxy {
         let generation = Arc::new(generation);
         self.shared.set_slot_limits(&generation);
         self.shared.access.replace(&old.config, &generation.config);
-        let removed_names = &self.shared.removed_names;
-        removed_names.replace(removed_names.with(&old.groups), &generation.groups);
+        generation.groups.remember_removed(old.groups.known_names());
         self.shared.generation.store(Arc::clone(&generation));
         self.shared.lift_slot_limits(&generation, old);
         registry.forget_unused_targets();

@@ -1,15 +1,14 @@
 //! Lists, counts and closes open sessions for operator commands. Each worker handles its own
 //! sessions, as a task in its event loop.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use super::removed_names::GroupName;
 use super::worker::Worker;
 use super::{End, Proxy, View};
 use crate::config::ServiceId;
-use crate::groups::{Group, StickId};
+use crate::groups::{GroupName, Machine, Named, StickId};
 use crate::net::address::{Endpoint, Port};
 use crate::stick_table::question::Question;
 use crate::stick_table::{AddressFilter, Cursor, Key};
@@ -28,6 +27,8 @@ pub(crate) struct Selection {
     /// Selects sessions of any of these groups, which may have been removed.
     pub groups: Option<Vec<StickId>>,
     pub services: Option<Vec<ServiceId>>,
+    /// Selects sessions by the address of their server, whatever has become of their groups.
+    pub machine: Option<Machine>,
     /// Selects sessions whose key contains exactly these bytes from the client's first message.
     pub message: Option<Vec<u8>>,
     /// Selects sessions of the client with this key that are connected to a group other than the
@@ -77,47 +78,47 @@ pub(crate) struct OpenSession {
 pub(crate) struct WorkerBusy;
 
 impl View {
-    /// Selects the sessions of the group with this id or name. A full name, as `tcpffee connections`
-    /// prints it, wins over a name without its service, even if the full name is a removed group's.
+    /// Selects the sessions of the configured or removed group with this id or name.
     ///
     /// # Errors
-    /// There is no such group, or several groups have the name, including removed ones.
+    /// There is no such group, several groups have the name, or the removed group has no sessions.
     pub(crate) fn select_group(&self, wanted: &str) -> Result<Selection, String> {
         let groups = &self.generation().groups;
-        let has_full_name = |it: &Group| it.settings.full_name().as_deref() == Some(wanted);
-        if wanted.parse::<u32>().is_ok() || groups.iter().any(has_full_name) {
-            let id = groups.find_stick_id(wanted)?;
-            return Ok(Selection::from(&Question::InGroup(id)));
+        let in_use = || {
+            self.sessions_by_group(&Selection::default())
+                .map_err(|busy| busy.to_string())
+        };
+        let ids = match groups.resolve(wanted)? {
+            Named::Configured(group) => {
+                let full_name = group.settings.full_name().unwrap_or_default();
+                let is_short = wanted != full_name && wanted.parse::<u32>().is_err();
+                if is_short && in_use()?.keys().any(|&id| groups.name_of(id).is_none()) {
+                    return Err(format!(
+                        "{wanted:?} may also mean a removed group; for the configured one, use {full_name}"
+                    ));
+                }
+                vec![group.stick_id]
+            }
+            Named::Removed(name) => {
+                let (mut ids, in_use) = (groups.ids_of_removed(&name), in_use()?);
+                ids.retain(|id| in_use.contains_key(id));
+                ids
+            }
+            Named::Number(number) => vec![StickId(number)],
+            Named::Unknown => Vec::new(),
+        };
+        if ids.is_empty() {
+            return Err(groups.why_missing(wanted));
         }
-        let removed_names = &self.shared.removed_names;
-        let mut removed = self.groups_in_use().map_err(|busy| busy.to_string())?;
-        removed.retain(|&id| groups.by_stick_id(id).is_none());
-        let has_forgotten_name = removed.iter().any(|&id| removed_names.get(id).is_none());
-        removed.retain(|&id| {
-            removed_names
-                .get(id)
-                .is_some_and(|it| it.is_listed_as(wanted))
-        });
-        if !removed.is_empty() {
-            return Ok(Selection {
-                groups: Some(removed.into_iter().collect()),
-                ..Selection::default()
-            });
-        }
-        let group = groups.find(wanted)?;
-        if has_forgotten_name || removed_names.shares_name_with(group) {
-            return Err(format!(
-                "{wanted:?} may also mean a removed group; for the configured one, use {}",
-                group.settings.full_name().unwrap_or_default()
-            ));
-        }
-        Ok(Selection::from(&Question::InGroup(group.stick_id)))
+        Ok(Selection {
+            groups: Some(ids),
+            ..Selection::default()
+        })
     }
 
     /// Returns the name of a configured or removed group, or `None` if the name is forgotten.
     pub(crate) fn group_name(&self, id: StickId) -> Option<GroupName> {
-        let configured = self.generation().groups.by_stick_id(id).map(GroupName::of);
-        configured.or_else(|| self.shared.removed_names.get(id))
+        self.generation().groups.name_of(id)
     }
 
     /// Returns up to `limit` selected sessions, starting at the cursor `from`. Also returns the
@@ -164,10 +165,17 @@ impl View {
         Ok(servers.into_iter().flatten().collect())
     }
 
-    /// Returns the groups that open sessions use, including removed groups.
-    fn groups_in_use(&self) -> Result<HashSet<StickId>, WorkerBusy> {
-        let groups = self.ask_workers(Worker::groups_in_use)?;
-        Ok(groups.into_iter().flatten().collect())
+    /// Counts the selected sessions of each group that has any, including removed groups.
+    pub(crate) fn sessions_by_group(
+        &self,
+        selection: &Selection,
+    ) -> Result<HashMap<StickId, u64>, WorkerBusy> {
+        let (selection, mut counts) = (selection.clone(), HashMap::new());
+        let of_workers = self.ask_workers(move |it| it.count_by_group(&selection))?;
+        for (group, count) in of_workers.into_iter().flatten() {
+            *counts.entry(group).or_default() += count;
+        }
+        Ok(counts)
     }
 
     /// Runs `question` on all workers at the same time, and returns their answers.
@@ -224,9 +232,15 @@ impl Worker {
         servers.into_iter().cloned().collect()
     }
 
-    fn groups_in_use(&mut self) -> HashSet<StickId> {
-        let sessions = self.sessions().0.starting_at(0);
-        sessions.filter_map(|(_, it)| it.assigned_id()).collect()
+    fn count_by_group(&mut self, selection: &Selection) -> HashMap<StickId, u64> {
+        let ((sessions, cx), mut counts) = (self.sessions(), HashMap::new());
+        let selected = sessions
+            .starting_at(0)
+            .filter(|(_, it)| it.is_selected(cx, selection));
+        for group in selected.filter_map(|(_, it)| it.assigned_id()) {
+            *counts.entry(group).or_default() += 1;
+        }
+        counts
     }
 
     fn count(&mut self, selection: &Selection, close: bool) -> u64 {

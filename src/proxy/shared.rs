@@ -23,7 +23,6 @@ use super::limits::client_connections::ClientConnections;
 use super::limits::client_rates::ClientRates;
 use super::limits::connections::Connections;
 use super::limits::networks::AccessLists;
-use super::removed_names::RemovedNames;
 use super::session::latest_calls::LatestCalls;
 use super::udp::UdpSessions;
 use super::worker::arena::SessionId;
@@ -33,7 +32,6 @@ pub struct Shared {
     /// The current configuration with its groups. A reload replaces it atomically.
     pub generation: ArcSwap<Generation>,
     pub access: AccessLists,
-    pub removed_names: RemovedNames,
     pub sticks: Sticks,
     pub registry: Arc<GroupRegistry>,
     pub key_type: KeyType,

@@ -51,15 +51,24 @@ impl Statuses {
     ///
     /// Never blocks. Must not be called while a new configuration is being published.
     pub fn report_change(&self, id: GroupId, cause: &str, level: Level) {
+        self.report_changes(&[(id, cause)], level);
+    }
+
+    /// Works like [`Statuses::report_change`] for many groups, and examines each service only once.
+    pub fn report_changes(&self, changes: &[(GroupId, &str)], level: Level) {
         let generation = self.shared.generation.load_full();
-        let Some(group) = generation.groups.get(id) else {
-            return;
-        };
-        let mut logged = self.logged.locked();
-        history::note_group(group);
-        self.note_outage(&generation, &group.settings.service);
-        if !self.update(&mut logged, group, Some(cause), false) {
-            log::log!(target: TARGET, level, "{} stays {}: {cause}", group.title(), group.status());
+        let (mut logged, mut services) = (self.logged.locked(), HashSet::new());
+        for &(id, cause) in changes {
+            let Some(group) = generation.groups.get(id) else {
+                continue;
+            };
+            history::note_group(group);
+            if services.insert(group.service) {
+                self.note_outage(&generation, &group.settings.service);
+            }
+            if !self.update(&mut logged, group, Some(cause), false) {
+                log::log!(target: TARGET, level, "{} stays {}: {cause}", group.title(), group.status());
+            }
         }
     }
 

@@ -11,6 +11,7 @@ use super::api::stick_table::StickSelection;
 use crate::control::command::{ExplainQuery, StatusSource, WaitStart};
 use crate::control::stick_line::ExportPosition;
 use crate::control::{ConnectionsFilter, Response, ResponseKind, SticksQuery, address_filter};
+use crate::groups::Machine;
 use crate::logging;
 use crate::stick_table::Cursor;
 
@@ -76,6 +77,10 @@ impl StatusSource for Statistics {
 
     fn remaining(&self, group: &str, stick_id: Option<u32>) -> Response {
         answer(self.remaining_in(group, stick_id))
+    }
+
+    fn neighbours(&self, machine: Option<Machine>, drained: &[u32]) -> Response {
+        answer(Ok(self.neighbours_of(machine, drained)))
     }
 
     fn comeback(&self, group: &str, begun: Option<WaitStart>) -> Response {

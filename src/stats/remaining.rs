@@ -1,12 +1,14 @@
-//! Counts the clients that a group still has in the whole cluster, for `tcpffee drain --wait`.
+//! Counts the clients that a group still has in the whole cluster, and the connections that other
+//! groups have to its machine, for `tcpffee drain --wait`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
 use super::api::Statistics;
 use crate::cluster::ClusterView;
-use crate::groups::{Group, Groups, Status, StickId};
+use crate::groups::{Group, Groups, Machine, Status, StickId};
 use crate::proxy::Selection;
 use crate::stick_table::question::Question;
 use crate::stick_table::{Cursor, PageLimits};
@@ -17,6 +19,8 @@ const MAX_EXAMPLE_CLIENTS: usize = 5;
 /// The maximum number of hash table slots that are scanned to find example clients in the stick
 /// table.
 const MAX_SLOTS: usize = 1 << 20;
+
+const WORKER_BUSY: &str = "a worker is too busy to answer";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Remaining {
@@ -43,7 +47,75 @@ pub(crate) struct Remaining {
     pub warnings: Vec<String>,
 }
 
+/// The connections that reach a machine through other groups than the drained ones.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Neighbours {
+    /// The addresses of the machine.
+    pub addresses: BTreeSet<IpAddr>,
+    /// The number of connections of each group that has any, by the group's name or number.
+    pub connections: BTreeMap<String, u64>,
+    /// See [`Remaining::doubts`].
+    pub doubts: Vec<String>,
+    /// See [`Remaining::warnings`].
+    pub warnings: BTreeSet<String>,
+}
+
 impl Statistics {
+    /// Counts the connections of other groups than `drained` to `machine`, or else to the machine of
+    /// those groups. This node finds its own connections by their server's address. Other nodes can
+    /// be asked only about a group, so they are asked about each group that is or was at the machine.
+    pub(super) fn neighbours_of(&self, machine: Option<Machine>, drained: &[u32]) -> Neighbours {
+        let (sources, generation) = (&self.sources, self.sources.proxy.generation());
+        let (groups, drained) = (
+            &generation.groups,
+            BTreeSet::from_iter(drained.iter().copied().map(StickId)),
+        );
+        let machine = machine.unwrap_or_else(|| {
+            Machine::of(drained.iter().filter_map(|&id| groups.by_stick_id(id)))
+        });
+        let mut found = Neighbours {
+            addresses: machine.addresses.clone(),
+            ..Neighbours::default()
+        };
+        let selection = Selection {
+            machine: Some(machine.clone()),
+            ..Selection::default()
+        };
+        let [Ok(at_address), Ok(all)] =
+            [selection, Selection::default()].map(|it| sources.proxy.sessions_by_group(&it))
+        else {
+            found.doubts.push(WORKER_BUSY.to_owned());
+            return found;
+        };
+        let mut counts = BTreeMap::from_iter(at_address);
+        let configured = groups.at(&machine).map(|it| it.stick_id);
+        for id in configured
+            .chain(groups.removed_at(&machine))
+            .filter(|id| !drained.contains(id))
+        {
+            let mut remaining = Remaining {
+                connections: all.get(&id).copied().unwrap_or(0),
+                ..Remaining::default()
+            };
+            // A node that does not answer would delay each further question too.
+            if let Some(cluster) = sources.cluster.as_ref().filter(|_| found.doubts.is_empty()) {
+                remaining.ask(cluster, id);
+            }
+            counts.insert(id, remaining.connections);
+            found.doubts.extend(remaining.doubts);
+            found.warnings.extend(remaining.warnings);
+        }
+        for (id, count) in counts
+            .into_iter()
+            .filter(|(id, count)| *count > 0 && !drained.contains(id))
+        {
+            let name = groups.name_of(id).and_then(|it| it.full());
+            let name = name.unwrap_or_else(|| groups.number_for(id).to_string());
+            *found.connections.entry(name).or_default() += count;
+        }
+        found
+    }
+
     pub(super) fn remaining_in(
         &self,
         wanted: &str,
@@ -93,9 +165,7 @@ impl Statistics {
         }
         match sources.proxy.count_sessions(&selection, false) {
             Ok(connections) => remaining.connections = connections,
-            Err(_) => remaining
-                .doubts
-                .push("a worker is too busy to answer".to_owned()),
+            Err(_) => remaining.doubts.push(WORKER_BUSY.to_owned()),
         }
         if let Some(cluster) = &sources.cluster {
             remaining.ask(cluster, id);

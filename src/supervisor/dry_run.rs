@@ -6,13 +6,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::names::{keep_only, try_names};
+use super::orders_after_reload::present_orders;
 use super::reload::checked_port_warnings;
 use super::{Supervisor, check_plan};
 use crate::config::{self, Balance, ProcessSettings, ServiceSettings};
 use crate::control::Reply;
 use crate::control::order::Draft;
 use crate::groups::saved_groups::GroupUpdate;
-use crate::groups::{Group, GroupRegistry, SharedStatus, Status, StickId, override_reason};
+use crate::groups::{Group, GroupRegistry, SharedStatus, Status, StickId};
 use crate::net::address::Port;
 use crate::proxy::generation::Generation;
 use crate::proxy::limits::networks::Access;
@@ -93,7 +94,12 @@ impl Supervisor {
         warnings.extend(old.config.renamed_services(&new.config));
         warnings.extend(checked_port_warnings(&old, &new));
         warnings.extend_from_slice(update.warnings());
-        warnings.extend(old.groups.iter().filter_map(ending_order));
+        let orders = present_orders(&old.groups);
+        warnings.extend(
+            orders
+                .iter()
+                .filter_map(|it| it.forecast(update.renumbering(), &new)),
+        );
         warnings.extend(new.warnings());
         warnings.extend(self.changed_variables());
         let mut lines = self.describe_changes(&diff, &new.config);
@@ -145,6 +151,10 @@ impl Supervisor {
         let of_groups: HashMap<StickId, _> = serving
             .map(|it| (it.stick_id, fate_of_group(it, old, new)))
             .collect();
+        let services = old.config.services.iter();
+        let of_services: HashMap<_, _> = services
+            .filter_map(|it| Some((it.id, fate_of_moved_port(it, new)?)))
+            .collect();
         let (table, now, started) = (self.mode.table_reader(), self.clock.now(), Instant::now());
         let (mut clients, mut next) = (Clients::default(), Some(Cursor::START));
         while let Some(from) = next.filter(|_| started.elapsed() < COUNT_TIMEOUT) {
@@ -158,6 +168,7 @@ impl Supervisor {
                 if let Some(fate) = of_groups[&stick.group]
                     .clone()
                     .or_else(|| fate_of_client(stick, old, new, now))
+                    .or_else(|| of_services.get(&stick.key.as_ref().ip.service()).cloned())
                 {
                     *clients.by_fate.entry(fate).or_default() += 1;
                 }
@@ -177,17 +188,12 @@ fn fate_of_group(group: &Group, old: &Generation, new: &Generation) -> Option<Fa
     let before = &group.settings.service;
     let service = before.title();
     let refused = |why| (Effect::IsRefused, why);
+    let moved_or = |why| fate_of_moved_port(before, new).or(Some(refused(why)));
     let Some(after) = new.config.service(before.id).filter(|it| it.has_ports()) else {
-        return Some(match new.config.moved_port(before) {
-            Some((_, heir)) => (
-                Effect::MayMove,
-                format!("the sticks of {service} do not apply in {}", heir.title()),
-            ),
-            None => refused(format!("{service} has no ports any more")),
-        });
+        return moved_or(format!("{service} has no ports any more"));
     };
     if !is_still_reached(before, after) {
-        return Some(refused(format!("{service} no longer listens where it did")));
+        return moved_or(format!("{service} no longer listens where it did"));
     }
     let fate = fate_in_service(group, after, old, new)?;
     let mut others = new.groups.of_service(before.id);
@@ -195,6 +201,18 @@ fn fate_of_group(group: &Group, old: &Generation, new: &Generation) -> Option<Fa
         return Some(fate);
     }
     Some(refused(format!("no group of {service} would take them")))
+}
+
+/// Returns the effect on the clients of `service` if another service gets any of its ports. A stick
+/// does not record which ports its client uses, so every client may move.
+fn fate_of_moved_port(service: &ServiceSettings, new: &Generation) -> Option<Fate> {
+    let (_, other) = new.config.moved_port(service)?;
+    let why = format!(
+        "the sticks of {} do not apply in {}",
+        service.title(),
+        other.title()
+    );
+    Some((Effect::MayMove, why))
 }
 
 fn is_still_reached(before: &ServiceSettings, after: &ServiceSettings) -> bool {
@@ -340,16 +358,6 @@ fn fate_of_client(
             "another group comes first (clients, backup, failback)".to_owned(),
         )
     })
-}
-
-/// Returns a warning if `enable` overrides the group's configuration, because a reload ends that.
-fn ending_order(group: &Group) -> Option<String> {
-    let status = group.is_enabled().then_some(Status::Up)?;
-    Some(format!(
-        "{} would no longer be {}",
-        group.title(),
-        override_reason(status, false)
-    ))
 }
 
 impl Clients {

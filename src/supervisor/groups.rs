@@ -5,7 +5,7 @@
 //! The proxy and the health checks are reached through the [`Process`] trait, so simulated clusters
 //! run the same code.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use crate::config::{GroupId, ProcessSettings};
 use crate::groups::discovery::{Discovery, DiscoveryInputs, Listing, Server};
 use crate::groups::saved_groups::{GroupUpdate, Renumbering, SavedGroups, identities_of_name};
 use crate::groups::state::batch;
-use crate::groups::{Group, GroupRegistry, Groups, HOLD_REASON, StandingOrder, Status};
+use crate::groups::{Group, GroupRegistry, Groups, HOLD_REASON, Named, StandingOrder, Status};
 use crate::health::SharedChecks;
 use crate::proxy::generation::Generation;
 use crate::stick_table::StickTable;
@@ -55,6 +55,12 @@ pub(crate) trait Process {
     /// Logs a possible change of a group's status. See
     /// [`Statuses::report_change`](crate::proxy::Statuses::report_change).
     fn report_change(&self, group: GroupId, cause: &str, level: Level);
+    /// Works like [`Process::report_change`] for many groups, each with its cause.
+    fn report_changes(&self, changes: &[(GroupId, &str)], level: Level) {
+        for &(group, cause) in changes {
+            self.report_change(group, cause, level);
+        }
+    }
     /// Returns the addresses to which the `discover` name `host` resolves, or `None` while DNS
     /// gives no answer.
     fn listing(&self, host: &str) -> Option<Vec<IpAddr>>;
@@ -296,63 +302,60 @@ impl GroupManager {
         wait_for_cluster: impl FnOnce(),
     ) -> Result<Report, String> {
         let (link, generation) = (self.cluster.clone(), process.generation());
-        match generation.groups.find(wanted) {
-            Ok(group) => {
+        // The Raft log may have an order for a group that this node has never had, in any service.
+        let (removed, services) = match generation.groups.resolve_server(wanted)? {
+            Named::Configured(group) => {
                 let reports =
-                    self.set_statuses(process, &[group], (status, keep), wait_for_cluster);
-                reports.map(|mut it| it.remove(0))
+                    self.set_statuses(process, &[(group, status)], keep, wait_for_cluster);
+                return reports.map(|mut it| it.remove(0));
             }
-            Err(error) if status == Status::Up => {
-                let mut orders = link.as_ref().map(|it| it.orders());
-                self.save_orders_of(&generation, orders.as_deref_mut());
-                let has_ended =
-                    self.end_order_of_removed(&generation, wanted, orders.as_deref_mut());
-                drop(orders);
-                wait_for_cluster();
-                if has_ended {
-                    orders::report_removed(wanted, self.await_orders_saved())
-                } else {
-                    Err(error)
-                }
+            _ if status != Status::Up => return Err(generation.groups.why_missing(wanted)),
+            Named::Removed(name) => (name, &[][..]),
+            Named::Number(_) | Named::Unknown => {
+                (wanted.to_owned(), &generation.config.services[..])
             }
-            Err(error) => Err(error),
+        };
+        let mut orders = link.as_ref().map(|it| it.orders());
+        self.save_orders_of(&generation, orders.as_deref_mut());
+        let logged_as = identities_of_name(&removed, services);
+        let has_ended =
+            self.end_order_of_removed(&generation, &removed, logged_as, orders.as_deref_mut());
+        drop(orders);
+        wait_for_cluster();
+        if has_ended {
+            orders::report_removed(&removed, self.await_orders_saved())
+        } else {
+            Err(generation.groups.why_missing(wanted))
         }
     }
 
-    /// Works like [`GroupManager::set_status`] for several running groups at once, and returns a
-    /// report for each group.
+    /// Works like [`GroupManager::set_status`] for several running groups at once, each with its
+    /// new status. Returns a report for each group.
     ///
     /// # Errors
     /// A `--keep` order cannot be saved. Then no group changes.
     pub fn set_statuses(
         &mut self,
         process: &dyn Process,
-        groups: &[&Group],
-        (status, keep): (Status, bool),
+        groups: &[(&Group, Status)],
+        keep: bool,
         wait_for_cluster: impl FnOnce(),
     ) -> Result<Vec<Report>, String> {
         let (link, generation) = (self.cluster.clone(), process.generation());
         let mut orders = link.as_ref().map(|it| it.orders());
         self.save_orders_of(&generation, orders.as_deref_mut());
         let is_logged = link.as_ref().is_some_and(|it| it.can_log_orders());
-        let is_enable = status == Status::Up;
-        if is_enable {
-            groups.iter().for_each(|group| forget_falls(process, group));
-        }
-        let given = orders::give(process, &mut self.saved, groups, (status, keep), is_logged)?;
-        for group in groups {
-            self.send_order(&generation, group, orders.as_deref_mut(), is_enable);
-        }
+        let enabled = groups.iter().filter(|it| it.1 == Status::Up);
+        forget_falls(process, &Vec::from_iter(enabled.map(|it| it.0)));
+        let given = orders::give(process, &mut self.saved, groups, keep, is_logged)?;
+        self.send_orders(&generation, groups, orders.as_deref_mut());
         drop(orders);
         wait_for_cluster();
         let must_be_saved = given.iter().any(|it| it.must_be_saved);
         let unsaved = must_be_saved
             .then(|| self.await_orders_saved().err())
             .flatten();
-        let reports = given.into_iter().zip(groups);
-        Ok(reports
-            .map(|(given, group)| given.report(&generation, group, unsaved.as_ref()))
-            .collect())
+        Ok(orders::reports(&generation, &given, unsaved.as_ref()))
     }
 
     /// Keeps a group at `status` until `tcpffee enable`, because a check with `rise = "manual"` has
@@ -373,32 +376,35 @@ impl GroupManager {
             group.set_enabled(false);
             process.report_change(id, HOLD_REASON, Level::Warn);
         });
-        self.send_order(&generation, group, orders.as_deref_mut(), false);
+        self.send_orders(&generation, &[(group, status)], orders.as_deref_mut());
     }
 
-    /// Queues the group's current drain, disable or enable order for the Raft log, and records on
-    /// disk that it is not sent yet. Does nothing on a standalone node, where `orders` is `None`.
-    fn send_order(
+    /// Queues the current orders of `groups` for the Raft log, and records on disk that they are not
+    /// sent yet. Each group comes with the status that it was just given. Does nothing on a standalone
+    /// node, where `orders` is `None`.
+    fn send_orders(
         &mut self,
         generation: &Generation,
-        group: &Group,
+        groups: &[(&Group, Status)],
         orders: Option<&mut Orders>,
-        is_enable: bool,
     ) {
         let Some(orders) = orders else { return };
-        let mut groups = generation.identified_groups();
-        if let Some((_, identity)) = groups.find(|(it, _)| it.id == group.id) {
-            orders.give(OwnOrder::of(group, identity), is_enable);
+        let given = BTreeMap::from_iter(groups.iter().map(|(group, status)| (group.id, *status)));
+        for (group, identity) in generation.identified_groups() {
+            if let Some(&status) = given.get(&group.id) {
+                orders.give(OwnOrder::of(group, identity), status == Status::Up);
+            }
         }
         self.save_orders_of(generation, Some(orders));
     }
 
-    /// Carries out `enable` for a group that is not in this node's configuration. Returns `false`
-    /// if no drain or disable order is stored for a group named `wanted`.
+    /// Carries out `enable` for the removed group with the full name or number `wanted`. The Raft log
+    /// may have its order under the identities `logged_as`. Returns `false` if it has no order.
     fn end_order_of_removed(
         &mut self,
         generation: &Generation,
         wanted: &str,
+        mut logged_as: Vec<u64>,
         orders: Option<&mut Orders>,
     ) -> bool {
         if let Some((link, orders)) = self.cluster.clone().zip(orders) {
@@ -407,9 +413,9 @@ impl GroupManager {
             for &group in &saved {
                 orders.give_saved(group, None);
             }
-            let mut named = identities_of_name(&generation.config, wanted);
-            named.retain(|it| generation.identified_groups().all(|(_, own)| own != *it));
-            for group in named {
+            let own = BTreeSet::from_iter(generation.identified_groups().map(|(_, it)| it));
+            logged_as.retain(|it| !own.contains(it));
+            for group in logged_as {
                 has_ended |= orders.end_removed(group, &link.log());
             }
             self.save_orders_of(generation, Some(orders));
@@ -436,7 +442,11 @@ impl GroupManager {
     /// Matches the groups in `config` with the current groups and the cluster's groups, so that
     /// each group keeps the id by which sticks refer to it.
     fn update_for(&self, config: &ProcessSettings) -> GroupUpdate {
-        let mut groups = self.saved.update_for(config);
+        let of_others = self
+            .cluster
+            .as_ref()
+            .map_or_default(|it| it.identities_of_others());
+        let mut groups = self.saved.update_beside(config, &of_others);
         if self.saved.has_cluster_ids()
             && let Some(known) = self.cluster.as_ref().and_then(|it| it.known_groups())
         {
@@ -469,7 +479,11 @@ impl GroupManager {
         if let Some(orders) = orders {
             orders.follow_groups(groups.identities());
         }
-        self.saved.save(groups)
+        let renumbering = self.saved.save(groups);
+        let removed = &self.registry.removed;
+        removed.keep(self.saved.removed_names());
+        removed.note_renamed(&renumbering.renamed);
+        renumbering
     }
 
     /// Saves each group's drain or disable order, even if another node received it. In a cluster,

@@ -6,32 +6,20 @@
 //! stored in [`SavedGroups`], and lasts until `enable`. An `enable` overrides the configuration
 //! until the next successful reload.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 
 use log::Level;
 
 use super::groups::Process;
-use crate::config::GroupId;
-use crate::groups::saved_groups::{Renumbering, SavedGroups};
+use crate::groups::saved_groups::SavedGroups;
 use crate::groups::state::batch;
-use crate::groups::{Group, Groups, HOLD_REASON, StandingOrder, Status, override_reason};
-use crate::logging::Program;
+use crate::groups::{Group, StandingOrder, Status, override_reason};
 use crate::proxy::generation::Generation;
 
 /// The time within which a full or read-only disk refuses a write. An order with `--keep` waits
 /// this long at most, so that it can be refused before it has any effect.
 const REFUSED_WITHIN: Duration = Duration::from_millis(100);
-
-/// Returns the name of the `tcpffee` command that sets a group to `status`.
-fn command(status: Status) -> &'static str {
-    match status {
-        Status::Up => "enable",
-        Status::Draining => "drain",
-        Status::Disabled => "disable",
-    }
-}
 
 /// The reply that the operator gets for a successful command.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -44,31 +32,44 @@ pub struct Report {
 
 /// A drain, disable or enable order that has been applied on this node, but not yet reported to the
 /// operator.
-pub struct Given {
+pub struct Given<'g> {
+    group: &'g Group,
     status: Status,
     status_before: Status,
+    /// Whether the group had another ordered status before.
     is_new: bool,
+    is_newly_kept: bool,
     /// Whether this is a drain or disable order, or has ended one.
     pub must_be_saved: bool,
 }
 
-impl Given {
-    /// Builds the reply to the operator's `drain`, `disable` or `enable`. Call this after the
-    /// cluster has applied the command, so that the reply shows the resulting status. `unsaved`
-    /// is the error that keeps the order from the disk, if any.
-    pub fn report(
-        self,
-        generation: &Generation,
-        group: &Group,
-        unsaved: Option<&io::Error>,
-    ) -> Report {
-        let has_changed = self.is_new || group.status() != self.status_before;
-        let text = describe_change(group, self.status_before, has_changed);
-        let mut lines = warnings(generation, group, self.status);
+/// Builds the replies to the operator's `drain`, `disable` or `enable`. Call this after the cluster
+/// has applied the command, so that the replies show the resulting status. `unsaved` is the error
+/// that keeps the orders from the disk, if any.
+pub fn reports(
+    generation: &Generation,
+    given: &[Given<'_>],
+    unsaved: Option<&io::Error>,
+) -> Vec<Report> {
+    let report = |(at, order): (usize, &Given<'_>)| {
+        let group = order.group;
+        let has_changed =
+            order.is_new || order.is_newly_kept || group.status() != order.status_before;
+        let text = describe_change(group, order.status_before, has_changed);
+        let mut lines = warnings(group, order.status);
+        // This warning concerns all groups, so only the last reply has it.
+        if at + 1 == given.len()
+            && order.status != Status::Up
+            && let Some(warning) = warn_unserved(generation)
+        {
+            log::warn!("{warning}");
+            lines.push(format!("warning: {warning}"));
+        }
         lines.extend(duration(group));
-        lines.extend(unsaved.filter(|_| self.must_be_saved).map(unsaved_warning));
+        lines.extend(unsaved.filter(|_| order.must_be_saved).map(unsaved_warning));
         Report { text, lines }
-    }
+    };
+    given.iter().enumerate().map(report).collect()
 }
 
 fn unsaved_warning(error: &io::Error) -> String {
@@ -77,28 +78,28 @@ fn unsaved_warning(error: &io::Error) -> String {
     )
 }
 
-/// Sets the status of `groups` on this node. With `keep`, the order outlasts a group's removal.
+/// Gives each of `groups` its status on this node. With `keep`, the order outlasts a group's removal.
 ///
 /// `is_logged` means that the cluster's Raft log will store the new status, so a failure to save
 /// the local copy is ignored.
 ///
 /// # Errors
 /// `keep` is set, but the disk refuses at once to save the status. Then no group changes.
-pub fn give(
+pub fn give<'g>(
     process: &dyn Process,
     saved_groups: &mut SavedGroups,
-    groups: &[&Group],
-    (status, keep): (Status, bool),
+    groups: &[(&'g Group, Status)],
+    keep: bool,
     is_logged: bool,
-) -> Result<Vec<Given>, String> {
-    let after = |group: &Group| group.order().after_command(status, keep);
+) -> Result<Vec<Given<'g>>, String> {
+    let after = |(group, status): (&Group, Status)| group.order().after_command(status, keep);
     let backup = saved_groups.backup();
-    saved_groups.set_orders(&groups.iter().map(|it| (it.id, after(it))).collect());
+    saved_groups.set_orders(&groups.iter().map(|&it| (it.0.id, after(it))).collect());
     if keep
         && !is_logged
         && groups
             .iter()
-            .any(|it| it.order().kept != Some(status) || it.order().is_hold)
+            .any(|(it, status)| it.order().kept != Some(*status) || it.order().is_hold)
         && let Err(error) = saved_groups.file().await_saved(REFUSED_WITHIN)
         && error.kind() != io::ErrorKind::WouldBlock
     {
@@ -107,27 +108,29 @@ pub fn give(
             "the order cannot be saved, and nothing has changed: {error}; it works without --keep"
         ));
     }
-    let given = groups
-        .iter()
-        .map(|it| apply(process, it, status, after(it)));
-    Ok(batch(|| given.collect()))
+    Ok(batch(|| {
+        let given = Vec::from_iter(groups.iter().map(|&it| apply(it, after(it))));
+        let changes = given.iter().filter(|it| it.is_new).map(|it| {
+            let is_kept = it.group.order().kept.is_some();
+            (it.group.id, override_reason(it.status, is_kept))
+        });
+        process.report_changes(&Vec::from_iter(changes), Level::Info);
+        given
+    }))
 }
 
 /// Applies the command that orders `status` to a running group, whose order becomes `after`.
-fn apply(process: &dyn Process, group: &Group, status: Status, after: StandingOrder) -> Given {
-    let is_enabled = status == Status::Up && group.configured() != Status::Up;
-    let (status_before, before) = (group.status(), group.order());
-    let is_new = (before.status, group.is_enabled()) != (after.status, is_enabled);
+fn apply((group, status): (&Group, Status), after: StandingOrder) -> Given<'_> {
+    let (status_before, ordered_before, before) =
+        (group.status(), group.ordered_status(), group.order());
     group.set_order(after);
-    group.set_enabled(is_enabled);
-    if is_new {
-        let reason = override_reason(status, after.kept.is_some());
-        process.report_change(group.id, reason, Level::Info);
-    }
+    group.set_enabled(status == Status::Up && group.configured() != Status::Up);
     Given {
+        group,
         status,
         status_before,
-        is_new: is_new || after.kept != before.kept,
+        is_new: group.ordered_status() != ordered_before,
+        is_newly_kept: after.kept != before.kept,
         must_be_saved: after != before,
     }
 }
@@ -169,8 +172,8 @@ fn describe_change(group: &Group, before: Status, has_changed: bool) -> String {
 }
 
 /// Returns warnings for the reply to `drain`, `disable` or `enable`. They explain why the group's
-/// status differs from the `ordered` status, and report ports on which no group takes new clients.
-fn warnings(generation: &Generation, group: &Group, ordered: Status) -> Vec<String> {
+/// status differs from the `ordered` status.
+fn warnings(group: &Group, ordered: Status) -> Vec<String> {
     let mut lines = Vec::new();
     let intended = group.intended_status();
     let (health, reason) = group.health.with_reason();
@@ -189,12 +192,6 @@ fn warnings(generation: &Generation, group: &Group, ordered: Status) -> Vec<Stri
             "warning: the configuration keeps it {intended}; `tcpffee enable {}` overrides that",
             group.settings.handle()
         ));
-    }
-    if ordered != Status::Up
-        && let Some(warning) = warn_unserved(generation)
-    {
-        log::warn!("{warning}");
-        lines.push(format!("warning: {warning}"));
     }
     lines
 }
@@ -229,31 +226,6 @@ fn duration(group: &Group) -> Option<String> {
     })
 }
 
-/// A group's drain, disable or enable order as it was before a reload, kept to report what the
-/// reload did to it.
-#[derive(Debug)]
-pub struct PreviousOrder {
-    id: GroupId,
-    title: String,
-    status: Status,
-    is_kept: bool,
-}
-
-/// Returns the current drain, disable or enable order of every group that has one, for comparison
-/// after a reload.
-pub fn present_orders(groups: &Groups) -> Vec<PreviousOrder> {
-    let orders = groups.iter().filter_map(|group| {
-        let status = group.ordered_status()?;
-        Some(PreviousOrder {
-            id: group.id,
-            title: group.title(),
-            status,
-            is_kept: group.order().kept.is_some(),
-        })
-    });
-    orders.collect()
-}
-
 /// Makes the configuration apply again where `enable` has overridden it. This is for a reload of an
 /// unchanged file, which builds no new groups.
 pub fn end_enables(process: &dyn Process) {
@@ -264,49 +236,4 @@ pub fn end_enables(process: &dyn Process) {
             process.report_change(group.id, &reason, Level::Info);
         }
     }
-}
-
-/// Returns one line for each of the `previous` drain, disable and enable orders, which tells what
-/// the reload has done to that order.
-pub fn describe_after_reload(
-    previous: &[PreviousOrder],
-    renumbering: &Renumbering,
-    generation: &Generation,
-) -> Vec<String> {
-    let describe = |previous: &PreviousOrder| {
-        let reason = override_reason(previous.status, false);
-        let find = |numbers: &BTreeMap<GroupId, GroupId>| {
-            generation.groups.get(*numbers.get(&previous.id)?)
-        };
-        let Some(group) = find(&renumbering.numbers) else {
-            let fate = match find(&renumbering.heir_numbers) {
-                _ if previous.status == Status::Up => "the order has ended",
-                Some(heir) => &format!("{} inherits the order", heir.title()),
-                None if previous.is_kept => "the order will apply again if it comes back",
-                None if generation.config.peers.is_empty() => "the order has ended",
-                None => "the order ends when no running node has the group",
-            };
-            return format!(
-                "{}, {reason}, is not configured any more; {fate}",
-                previous.title
-            );
-        };
-        let (title, order) = (group.title(), group.order());
-        let program = Program::ThisProcess;
-        match order.status {
-            Some(status) if group.state().is_held => format!("{title} is {status}: {HOLD_REASON}"),
-            Some(status) => format!(
-                "{title} stays {status}, as ordered by `{program} {}{}`",
-                command(status),
-                if order.is_plain() { "" } else { " --keep" }
-            ),
-            None => format!(
-                "{title} is no longer {reason}; the configuration applies again. To repeat it: \
-                 {program} {} {}",
-                command(previous.status),
-                group.settings.handle()
-            ),
-        }
-    };
-    previous.iter().map(describe).collect()
 }

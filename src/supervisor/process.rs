@@ -67,6 +67,10 @@ impl Process for RunningProcess<'_> {
         self.proxy.statuses().report_change(group, cause, level);
     }
 
+    fn report_changes(&self, changes: &[(GroupId, &str)], level: Level) {
+        self.proxy.statuses().report_changes(changes, level);
+    }
+
     fn listing(&self, host: &str) -> Option<Vec<IpAddr>> {
         self.names.listing(host)
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use super::Supervisor;
 use super::names::{host_names, keep_only, look_up_names};
-use super::orders::{describe_after_reload, present_orders};
+use super::orders_after_reload::present_orders;
 use crate::config::{
     self, Change, Changes, FallAction, FileStamp, GroupSettings, HealthCheck, Loaded,
     ProcessSettings, Protocol, checked_ports, show_ports,
@@ -56,7 +56,11 @@ impl Supervisor {
                     log::info!("  {change}");
                 }
                 let generation = self.proxy.generation();
-                let orders = describe_after_reload(&orders, &renumbering, &generation);
+                let orders = Vec::from_iter(
+                    orders
+                        .iter()
+                        .map(|it| it.describe(&renumbering, &generation)),
+                );
                 for line in renumbering.warnings.iter().chain(&orders) {
                     log::warn!("  {line}");
                 }

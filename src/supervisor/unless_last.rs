@@ -1,4 +1,4 @@
-//! Carries out `tcpffee drain --unless-last`, which drains groups only if other groups can take their
+//! The test of `tcpffee drain --unless-last`, which drains groups only if other groups can take their
 //! new clients.
 //!
 //! The test and the drain are one order, and the supervisor carries out one order at a time. So two
@@ -6,36 +6,24 @@
 
 use std::collections::{BTreeSet, HashSet};
 
-use serde_json::json;
-
 use super::Supervisor;
 use super::orders::Report;
 use super::receivers::Receivers;
 use crate::config::KeyType;
-use crate::control::Reply;
-use crate::control::chosen_groups::ChosenGroups;
-use crate::control::order::DrainedGroup;
 use crate::groups::{Group, Groups, Status, StickId};
+use crate::proxy::generation::Generation;
 use crate::stick_table::failed_connect_allows_backup;
 use crate::util::clock::Millis;
-use crate::util::event_log::EventKind;
 use crate::util::joined;
-use crate::util::node_hosts::with_hosts;
 
 impl Supervisor {
-    /// Drains all `chosen` groups, or none. `command` is the command line, for the list of events.
-    pub(super) fn drain_unless_last(
-        &mut self,
-        (chosen, keep): (&ChosenGroups, bool),
-        command: &str,
-        reply: Reply,
-    ) {
-        self.follow_verdicts();
-        let generation = self.proxy.generation();
-        let drained = match chosen.find(&generation.groups) {
-            Ok(groups) => groups,
-            Err(error) => return reply.failed(error, Vec::new()),
-        };
+    /// Returns the reply that refuses the command if no other group could take the new clients of
+    /// one of the `drained` groups.
+    pub(super) fn refusal_of_last(
+        &self,
+        generation: &Generation,
+        drained: &[&Group],
+    ) -> Option<Report> {
         // A group that is not Up has no new clients to lose, so a repeated command succeeds.
         let serving = Vec::from_iter(
             drained
@@ -48,7 +36,7 @@ impl Supervisor {
             groups: &generation.groups,
             drained: drained.iter().map(|it| it.stick_id).collect(),
             receivers: Receivers::probe(
-                &generation,
+                generation,
                 &self.health.view(),
                 &services,
                 self.clock.now(),
@@ -56,33 +44,7 @@ impl Supervisor {
             key_type: self.environment.key_type,
             now: self.clock.now(),
         };
-        if let Some(Report { text, lines }) = substitutes.refusal(&serving) {
-            return reply.failed(text, lines);
-        }
-        let reports = self.change_groups(|manager, process, wait_for_cluster| {
-            manager.set_statuses(
-                process,
-                &drained,
-                (Status::Draining, keep),
-                wait_for_cluster,
-            )
-        });
-        let reports = match reports {
-            Ok(reports) => reports,
-            Err(error) => return reply.failed(error, Vec::new()),
-        };
-        let mut results = Vec::new();
-        for (group, Report { text, lines }) in drained.iter().zip(reports) {
-            let event = format!("{command}: {text}");
-            self.event_log.note(EventKind::Operator, false, event);
-            results.push(DrainedGroup {
-                handle: group.settings.handle(),
-                stick_id: group.stick_id.0,
-                text: with_hosts(text),
-                lines: lines.into_iter().map(with_hosts).collect(),
-            });
-        }
-        reply.data(json!(results));
+        substitutes.refusal(&serving)
     }
 }
 

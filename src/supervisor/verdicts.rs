@@ -82,7 +82,7 @@ impl Failover {
             } else if !fall.is_over {
                 continue;
             }
-            forget_falls(process, group);
+            forget_falls(process, &[group]);
         }
     }
 
@@ -99,7 +99,7 @@ impl Failover {
                     .get(&identity)
                     .is_some_and(|it| it.at > self.orders_seen && !it.order.keeps_out())
                 {
-                    forget_falls(process, group);
+                    forget_falls(process, &[group]);
                 }
             }
             self.orders_seen = orders.values().map(|it| it.at).max().unwrap_or_default();
@@ -137,7 +137,7 @@ impl Failover {
                 _ => others.all(|it| it.backup_rank() > group.backup_rank()),
             };
             if !is_primary {
-                forget_falls(process, group);
+                forget_falls(process, &[group]);
             }
         }
     }
@@ -230,13 +230,13 @@ fn needs_failover(process: &dyn Process, group: &Group) -> bool {
 }
 
 /// Keeps the current failures of the group's checks from causing a hold. The group may become Up.
-pub(super) fn forget_falls(process: &dyn Process, group: &Group) {
+pub(super) fn forget_falls(process: &dyn Process, groups: &[&Group]) {
     batch(|| {
-        process.checks().write().checks().forget_falls(group.id);
-        process.report_change(
-            group.id,
-            "earlier failures of its checks are forgotten",
-            Level::Debug,
-        );
+        for group in groups {
+            process.checks().write().checks().forget_falls(group.id);
+        }
+        let cause = "earlier failures of its checks are forgotten";
+        let changes = Vec::from_iter(groups.iter().map(|it| (it.id, cause)));
+        process.report_changes(&changes, Level::Debug);
     });
 }

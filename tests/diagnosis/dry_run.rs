@@ -104,6 +104,23 @@ fn it_warns_about_a_new_service_name_denied_clients_and_orders_that_end() {
 }
 
 #[test]
+fn it_counts_the_clients_of_a_port_that_moves_to_another_service() {
+    let scene = Scene::start(&FILE.replace("5280", "[5280, 5281]"));
+    servers(&scene);
+    let other = |port: u16| format!("[services.other]\nports = {port}\nservers = '$a'");
+    for (text, summary) in [
+        (format!("{FILE}{}", other(5281)), "; up to 6 of 6 clients"),
+        (
+            FILE.replace("5280", "5282") + &other(5281),
+            "; up to 6 of 6 clients",
+        ),
+        (format!("{FILE}{}", other(5282)), "; 0 of 6 clients"),
+    ] {
+        preview(&scene, &text, 0, &[summary]);
+    }
+}
+
+#[test]
 fn it_warns_that_the_file_would_apply_again_after_enable() {
     let scene = Scene::start(&format!("drain = true\n{FILE}"));
     scene.command(&format!("enable {}", scene.block.backend(0)));

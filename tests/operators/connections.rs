@@ -214,7 +214,8 @@ fn close_removed_groups(apply: impl Fn(&mut Scene, &str)) {
     let (_, kept) = scene.open(1, 5281, b"");
     let run = |line: &str| scene.proxy.subcommand(&words(line));
     expect(&run("connections"), 0, &["7 (alder)", "cache/birch"]);
-    expect(&run("connections close --group birch"), 1, &["no group"]);
+    assert_eq!(listed(&scene, "--group birch").len(), 1);
+    assert_eq!(scene.list("connections?group=cache/birch").len(), 1);
     for (name, stream) in ["alder", "cache/birch"].into_iter().zip(&removed) {
         assert_eq!(listed(&scene, &format!("--group {name}")).len(), 1);
         let close = format!("connections close --group {name}");
@@ -244,11 +245,19 @@ fn the_listed_name_of_a_removed_group_wins_over_a_short_name() {
     let close = words("connections close --group a");
     expect(&scene.proxy.subcommand(&close), 0, &["1 connection closed"]);
     assert_reset(&of_removed);
-    expect(&scene.proxy.subcommand(&close), 1, &["use web/a"]);
+    expect(
+        &scene.proxy.subcommand(&close),
+        1,
+        &["removed", "use web/a"],
+    );
     client::exchange(&of_configured, b"still open").unwrap();
 
     scene.reload(&(with_web + &service("mail", 5282)));
-    expect(&scene.proxy.subcommand(&close), 1, &["more than one group"]);
+    expect(
+        &scene.proxy.subcommand(&close),
+        1,
+        &["has been removed", "mail/a", "web/a"],
+    );
     client::exchange(&of_configured, b"still open").unwrap();
 }
 

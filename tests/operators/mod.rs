@@ -8,6 +8,7 @@ mod enable;
 mod held;
 mod history;
 mod import;
+mod machine;
 mod moves;
 mod orders;
 mod rebalance;

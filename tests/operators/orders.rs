@@ -1,6 +1,6 @@
 //! How long a `drain` or `disable` lasts.
 
-use crate::layouts::{Site, in_both_layouts};
+use crate::layouts::{PORT, SECOND, Site, greet, in_both_layouts};
 use crate::services::cluster::config;
 use crate::support::cluster::network;
 use crate::support::{eventually, named_service};
@@ -15,6 +15,9 @@ in_both_layouts! {
     only_a_kept_order_outlasts_the_removal_of_its_group,
     a_renamed_service_inherits_the_orders_and_a_second_service_does_not,
     an_inherited_order_does_not_stay_with_the_former_name,
+    both_halves_of_a_split_service_have_its_orders,
+    a_service_on_other_ports_inherits_no_order_from_a_retired_one,
+    waiting_leaves_a_disable_in_force_and_a_plain_drain_does_not,
 }
 
 fn nodes(site: &Site) -> Vec<usize> {
@@ -139,12 +142,113 @@ fn an_inherited_order_does_not_stay_with_the_former_name(mut site: Site) {
     let all = nodes(&site);
     order(&site, "disable --keep", 1);
     let renamed = format!("[services.ftp]\n{}", TOP_LEVEL.replace("5290", "5291"));
-    reload(&mut site, &all, &renamed);
+    reload(&mut site, &all, &format!("[services.ftp]\n{TOP_LEVEL}"));
     await_log(&site);
+    reload(&mut site, &all, &renamed);
     reload(&mut site, &all, &format!("{TOP_LEVEL}{renamed}"));
     await_log(&site);
     wait_statuses(&site, &all, Some("ftp"), &["Up", "Disabled", "Up"]);
     wait_statuses(&site, &all, None, &ALL_UP);
+}
+
+/// Returns a file with these services, each with its ports and three servers.
+fn services(list: &[(&str, &str)]) -> String {
+    let table = |(name, ports): &(&str, &str)| {
+        format!("[services.{name}]\n{}", TOP_LEVEL.replace("5290", ports))
+    };
+    list.iter().map(table).collect()
+}
+
+/// Reloads all nodes. On the first, the dry run must print `forecast`, and the reload `report`.
+#[track_caller]
+fn reload_with_report(site: &mut Site, file: &str, forecast: &str, report: &str) {
+    let (config, all) = (config(site.peers, file), nodes(site));
+    let first = site.cluster.node_mut(1);
+    let text = config.for_node(1).text();
+    first.process_mut().write_config(&text);
+    super::expect(&first.subcommand(&["reload", "--dry-run"]), 0, &[forecast]);
+    super::expect(&first.reload(&config), 0, &[report]);
+    reload(site, &all, file);
+    await_log(site);
+}
+
+fn both_halves_of_a_split_service_have_its_orders(mut site: Site) {
+    site.start(&services(&[("a", "[5290, 5291]")]));
+    order(&site, "drain", 0);
+    order(&site, "disable", 1);
+    let heir = format!("group b/{}", network::server(1));
+    let forecast = format!("would lose ports; {heir} would inherit the order");
+    let split = services(&[("a", "5290"), ("b", "5291")]);
+    reload_with_report(
+        &mut site,
+        &split,
+        &forecast,
+        &format!("{heir} inherits the order"),
+    );
+    let all = nodes(&site);
+    wait_statuses(&site, &all, Some("a"), &TWO_OUT);
+    wait_statuses(&site, &all, Some("b"), &TWO_OUT);
+
+    // The saved ports also serve an edit that a restart applies.
+    site.cluster.kill(&all);
+    site.start(&services(&[("a", "5290"), ("c", "5291")]));
+    await_log(&site);
+    wait_statuses(&site, &all, Some("c"), &TWO_OUT);
+}
+
+fn a_service_on_other_ports_inherits_no_order_from_a_retired_one(mut site: Site) {
+    site.start(&services(&[("ftp", "5290")]));
+    order(&site, "drain", 0);
+    order(&site, "disable --keep", 1);
+    let forecast = "the order would end, because no group would inherit it";
+    reload_with_report(
+        &mut site,
+        &services(&[("sftp", "5291")]),
+        forecast,
+        "no group inherits",
+    );
+    wait_statuses(&site, &nodes(&site), Some("sftp"), &ALL_UP);
+}
+
+fn waiting_leaves_a_disable_in_force_and_a_plain_drain_does_not(mut site: Site) {
+    let _substitute = site.server(1, &[PORT, SECOND], greet);
+    site.start(&services(&[("a", "5290"), ("b", "5291")]));
+    let (all, server) = (nodes(&site), network::server(0));
+    site.command(&format!("disable a/{server}"));
+    wait_statuses(&site, &all, Some("a"), &["Disabled", "Up", "Up"]);
+    for options in [
+        format!("a/{server}"),
+        format!("--host {server} --unless-last --keep"),
+    ] {
+        site.expect(
+            &format!("drain {options} --wait"),
+            &["Disabled", "is empty"],
+        );
+        wait_statuses(&site, &all, Some("a"), &["Disabled", "Up", "Up"]);
+    }
+    wait_statuses(&site, &all, Some("b"), &["Draining", "Up", "Up"]);
+    order(&site, "drain", 0);
+    wait_statuses(&site, &all, Some("a"), &["Draining", "Up", "Up"]);
+}
+
+#[test]
+#[ignore = "needs root"]
+fn only_the_first_node_that_splits_a_service_passes_its_orders_on() {
+    let mut site = Site::new(&[1, 2, 3]);
+    site.start(&services(&[("a", "[5290, 5291]")]));
+    order(&site, "drain", 0);
+    let split = services(&[("a", "5290"), ("b", "5291")]);
+    reload(&mut site, &[1], &split);
+    await_log(&site);
+    site.command(&format!("disable a/{}", network::server(1)));
+    wait_statuses(&site, &[1, 2, 3], Some("a"), &TWO_OUT);
+    // One late node applies the file by a reload, and the other by a restart.
+    site.cluster.node_mut(3).stop();
+    reload(&mut site, &[2], &split);
+    site.cluster.start(&[3]);
+    await_log(&site);
+    wait_statuses(&site, &[1, 2, 3], Some("b"), &["Draining", "Up", "Up"]);
+    wait_statuses(&site, &[1, 2, 3], Some("a"), &TWO_OUT);
 }
 
 #[test]

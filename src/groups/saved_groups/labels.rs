@@ -6,10 +6,12 @@
 //! standalone node matches its groups against its saved groups in the same way.
 
 use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
 
+use super::heirs::Inheritance;
 use super::matching::Matches;
 use super::{Renumbering, SavedGroup, groups_of};
-use crate::config::{GroupId, ProcessSettings, derived_ids};
+use crate::config::{GroupId, ProcessSettings, ServiceSettings, derived_ids};
 use crate::groups::StickId;
 use crate::util::stable_hash;
 
@@ -81,12 +83,13 @@ pub(crate) fn identities(labels: &[Label]) -> Vec<u64> {
 }
 
 /// Returns every hash that could identify a group named `wanted` in the cluster's drain and disable
-/// orders. `wanted` is `NAME` or `SERVICE/NAME`.
-pub(crate) fn identities_of_name(config: &ProcessSettings, wanted: &str) -> Vec<u64> {
-    let services = config
-        .services
+/// orders. `wanted` is a full name, or the name of a group in one of `services`.
+pub(crate) fn identities_of_name(wanted: &str, services: &[Arc<ServiceSettings>]) -> Vec<u64> {
+    let services = services
         .iter()
-        .map(|it| (it.name.as_deref(), wanted));
+        .filter_map(|it| it.name.as_deref())
+        .map(Some);
+    let services = services.chain([None]).map(|service| (service, wanted));
     let named = wanted
         .split_once('/')
         .map(|(service, name)| (Some(service), name));
@@ -109,8 +112,7 @@ pub(crate) struct IdentityChanges {
     /// changed.
     pub renamed: Vec<(u64, u64)>,
     pub removed: BTreeSet<u64>,
-    /// The identity of a group whose service has vanished, and that of the group in a new service
-    /// that inherits its order.
+    /// The identity of an old group, and that of a new group that inherits its order.
     pub heirs: Vec<(u64, u64)>,
 }
 
@@ -127,8 +129,7 @@ impl IdentityChanges {
             .removed
             .extend(in_force.filter_map(|(_, identity)| *identity));
         let new_identities = saved_identities(new);
-        let identities =
-            |&(at, heir): &(usize, usize)| old_identities[at].zip(new_identities[heir]);
+        let identities = |it: &Inheritance| old_identities[it.old].zip(new_identities[it.heir]);
         changes.heirs = matches.heirs.iter().filter_map(identities).collect();
         for (identity, at) in new_identities.into_iter().zip(&matches.before) {
             let Some((identity, at)) = identity.zip(*at) else {

@@ -1,9 +1,11 @@
 //! Finds the groups of the old configuration in the new one, even if their numbers have changed.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, HashMap};
 
+use super::heirs::{self, Inheritance};
 use super::{Label, SavedGroup};
 use crate::config::GroupId;
+use crate::groups::GroupName;
 
 /// The maximum number of groups that are mentioned in the warnings about renumbering.
 const MAX_LISTED: usize = 5;
@@ -14,11 +16,12 @@ pub struct Renumbering {
     /// For each new group, the index of the same group among the old groups, or `None` if the group
     /// is new.
     pub(super) before: Vec<Option<usize>>,
-    /// Pairs of indexes: an old group of a service that has vanished, and its *heir*, a group of a
-    /// new service with the same targets. An heir inherits the order, but not the sticks.
-    pub(super) heirs: Vec<(usize, usize)>,
-    /// Maps the old number of each group that has an heir to the heir's number.
-    pub heir_numbers: BTreeMap<GroupId, GroupId>,
+    /// The new groups that inherit an old group's order.
+    pub(super) heirs: Vec<Inheritance>,
+    /// Maps the old number of each group that has heirs to the heirs' numbers.
+    pub heir_numbers: BTreeMap<GroupId, Vec<GroupId>>,
+    /// The vanished groups whose heir has the same name in another service.
+    pub(crate) renamed: Vec<GroupName>,
     /// Maps the old number of each group that is still configured to its new number.
     pub numbers: BTreeMap<GroupId, GroupId>,
     /// Warnings for the operator about groups that were renumbered, or that took over another
@@ -40,18 +43,33 @@ impl Renumbering {
             .collect();
         let mut warnings: Vec<String> = warn_renumbered(&known).into_iter().collect();
         warnings.extend(warn_swapped(&known));
-        let heirs = find_heirs(old, new);
-        let heir_numbers = heirs
-            .iter()
-            .map(|&(at, heir)| (GroupId(old[at].number), GroupId(new[heir].number)))
-            .collect();
-        Renumbering {
+        let heirs = heirs::find(old, new, &before);
+        let mut renumbering = Renumbering {
             before,
-            heirs,
-            heir_numbers,
             numbers,
             warnings,
+            ..Renumbering::default()
+        };
+        renumbering.set_heirs(old, new, heirs);
+        renumbering
+    }
+
+    pub(super) fn set_heirs(
+        &mut self,
+        old: &[SavedGroup],
+        new: &[SavedGroup],
+        heirs: Vec<Inheritance>,
+    ) {
+        (self.heir_numbers, self.renamed) = Default::default();
+        for inheritance in &heirs {
+            let (old, heir) = (&old[inheritance.old], &new[inheritance.heir]);
+            let numbers = self.heir_numbers.entry(GroupId(old.number)).or_default();
+            numbers.push(GroupId(heir.number));
+            if !inheritance.lives_on && old.name == heir.name {
+                self.renamed.push(old.group_name());
+            }
         }
+        self.heirs = heirs;
     }
 }
 
@@ -66,26 +84,6 @@ fn match_groups(old: &[SavedGroup], new: &[SavedGroup]) -> Vec<Option<usize>> {
         (!group.has_other_name(old_labels[at])).then_some(at)
     });
     matches.before
-}
-
-/// Returns [`Renumbering::heirs`]. If several old groups have the targets of a new group, the one
-/// with the same name counts, or else the one with the most severe order.
-fn find_heirs(old: &[SavedGroup], new: &[SavedGroup]) -> Vec<(usize, usize)> {
-    let in_force = || old.iter().enumerate().filter(|(_, it)| !it.is_gone);
-    let old_services = BTreeSet::from_iter(in_force().map(|(_, it)| &it.service));
-    let new_services = BTreeSet::from_iter(new.iter().map(|it| &it.service));
-    let mut vanished: HashMap<_, Vec<usize>> = HashMap::new();
-    for (at, group) in in_force().filter(|(_, it)| !new_services.contains(&it.service)) {
-        vanished.entry(&group.targets).or_default().push(at);
-    }
-    let added = new.iter().enumerate();
-    let added = added.filter(|(_, it)| !old_services.contains(&it.service));
-    let with_old = |(heir, group): (usize, &SavedGroup)| {
-        let same = vanished.get(&group.targets)?.iter().copied();
-        let at = same.max_by_key(|&at| (old[at].name == group.name, old[at].order.status))?;
-        Some((at, heir))
-    };
-    added.filter_map(with_old).collect()
 }
 
 /// The matches between new and old groups that have been found so far.

@@ -10,6 +10,7 @@
 //! stores the cluster's stick ids separately from the stick ids that the node used while
 //! standalone.
 
+mod heirs; // finds the new groups that inherit an old group's order
 mod labels; // finds the stick ids that a cluster uses for this node's groups
 mod matching; // matches the groups of a new configuration with the old groups
 
@@ -23,12 +24,13 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::config::{GroupId, GroupSettings, Presence, ProcessSettings, ServiceId};
-use crate::groups::{GroupRegistry, Groups, StandingOrder, Status, StickId};
+use crate::groups::{GroupName, GroupRegistry, Groups, StandingOrder, Status, StickId};
 use crate::logging::Program;
 use crate::net::channel::invalid;
 use crate::util::kept_file::{Disk, KeptFile, RealDisk};
 use crate::util::state_file::{set_aside_now, with_suffix};
 
+use heirs::{Inheritance, Routes};
 pub use labels::Label;
 use labels::saved_identities;
 pub(crate) use labels::{IdentityChanges, KnownGroups, identities, identities_of_name, labels};
@@ -74,6 +76,9 @@ struct SavedGroup {
     /// The group's targets, each as a host, or as `host:port` if the port differs from the
     /// listening port.
     targets: BTreeSet<String>,
+    /// The target of each listened port. 0.8.0 and earlier versions neither write nor read this.
+    #[serde(default, skip_serializing_if = "Routes::is_empty")]
+    routes: Routes,
     /// For each host name, its addresses, beginning with the address in use.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     addresses: BTreeMap<String, Vec<IpAddr>>,
@@ -182,9 +187,25 @@ impl SavedGroups {
     /// Matches the saved groups with the groups of a new `config`, and assigns stick ids. Nothing
     /// changes until the result is applied and saved.
     pub(crate) fn update_for(&self, config: &ProcessSettings) -> GroupUpdate {
+        self.update_beside(config, &BTreeSet::new())
+    }
+
+    /// Works like [`SavedGroups::update_for`] on a cluster node. `of_others` has the identities of
+    /// the other nodes' groups. A group that lives on passes no order to an heir that another node
+    /// has already, because the two groups may have got different orders since.
+    pub(crate) fn update_beside(
+        &self,
+        config: &ProcessSettings,
+        of_others: &BTreeSet<u64>,
+    ) -> GroupUpdate {
         let has_cluster_ids = !config.peers.is_empty() && self.has_cluster_ids();
         let mut groups = groups_of(config);
-        let renumbering = Renumbering::find(&self.groups, &groups);
+        let mut renumbering = Renumbering::find(&self.groups, &groups);
+        let identities = saved_identities(&groups);
+        let is_known = |heir: usize| identities[heir].is_some_and(|it| of_others.contains(&it));
+        let mut heirs = std::mem::take(&mut renumbering.heirs);
+        heirs.retain(|it| !it.lives_on || !is_known(it.heir));
+        renumbering.set_heirs(&self.groups, &groups, heirs);
         let has_left_cluster = config.peers.is_empty()
             && (self.has_cluster_ids() || self.groups.iter().any(|it| it.has_left_cluster));
         for (group, before) in groups.iter_mut().zip(&renumbering.before) {
@@ -194,7 +215,7 @@ impl SavedGroups {
                 group.addresses.clone_from(&before.addresses);
             }
         }
-        for &(old, heir) in &renumbering.heirs {
+        for &Inheritance { old, heir, .. } in &renumbering.heirs {
             let (old, heir) = (&self.groups[old], &mut groups[heir]);
             if old.has_order() {
                 (heir.order, heir.is_unsent) = (old.order, old.is_unsent);
@@ -209,7 +230,7 @@ impl SavedGroups {
             };
             assign_cluster_ids(&mut groups, &known);
         }
-        let passed_on = renumbering.heirs.iter().map(|&(old, _)| old);
+        let passed_on = renumbering.heirs.iter().map(|it| it.old);
         let matched = renumbering.before.iter().flatten().copied();
         let continued = BTreeSet::from_iter(matched.chain(passed_on));
         let may_be_logged = has_left_cluster || !config.peers.is_empty();
@@ -219,6 +240,7 @@ impl SavedGroups {
             .map(|(_, group)| SavedGroup {
                 is_gone: true,
                 cluster_id: None,
+                routes: Routes::default(),
                 order: group.order.after_removal(),
                 is_unsent: group.is_unsent && (may_be_logged || group.order.kept.is_some()),
                 has_left_cluster,
@@ -410,7 +432,16 @@ impl SavedGroups {
         });
     }
 
-    /// Finds the removed groups whose name or former number is `wanted`, and that still have a
+    /// Returns the names of the removed groups that still have a `drain --keep` or `disable --keep`.
+    pub(crate) fn removed_names(&self) -> Vec<GroupName> {
+        let removed = self
+            .groups
+            .iter()
+            .filter(|it| it.is_gone && it.order.kept.is_some());
+        removed.map(SavedGroup::group_name).collect()
+    }
+
+    /// Finds the removed groups whose full name or former number is `wanted`, and that still have a
     /// `drain --keep` or `disable --keep`. Returns their identities (hashes of their names or
     /// targets).
     pub(crate) fn removed_identities(&self, wanted: &str) -> Vec<u64> {
@@ -429,8 +460,8 @@ impl SavedGroups {
         self.file.write_in_background();
     }
 
-    /// Ends the `drain --keep` or `disable --keep` of a removed group whose name or former number
-    /// is `wanted`. Returns whether there was such an order.
+    /// Ends the `drain --keep` or `disable --keep` of a removed group whose full name or former
+    /// number is `wanted`. Returns whether there was such an order.
     pub fn end_order_of_removed(&mut self, wanted: &str) -> bool {
         self.change(|groups| {
             for group in groups.iter_mut().filter(|it| it.is_removed_as(wanted)) {
@@ -474,6 +505,10 @@ impl GroupUpdate {
     /// Returns the warnings for the operator about renumbered groups.
     pub fn warnings(&self) -> &[String] {
         &self.renumbering.warnings
+    }
+
+    pub(crate) fn renumbering(&self) -> &Renumbering {
+        &self.renumbering
     }
 
     /// Returns which groups the new configuration renames or removes, so that the cluster can move
@@ -579,23 +614,15 @@ impl SavedGroup {
         self.order.status.is_some() || self.is_unsent
     }
 
-    /// Returns whether the group has been removed from the configuration, had the name or number
-    /// `wanted`, and still has its order.
+    /// Returns whether the group has been removed from the configuration, had the full name or
+    /// number `wanted`, and still has its order.
     fn is_removed_as(&self, wanted: &str) -> bool {
-        let names = [
-            self.name.clone(),
-            self.full_name(),
-            Some(self.number.to_string()),
-        ];
+        let names = [self.group_name().full(), Some(self.number.to_string())];
         self.is_gone && self.order.kept.is_some() && names.contains(&Some(wanted.to_owned()))
     }
 
-    fn full_name(&self) -> Option<String> {
-        Some(format!(
-            "{}/{}",
-            self.service.as_ref()?,
-            self.name.as_ref()?
-        ))
+    fn group_name(&self) -> GroupName {
+        GroupName::saved(self.service.clone(), self.name.clone())
     }
 
     fn cluster_id(&self) -> StickId {
@@ -627,6 +654,7 @@ fn groups_of(config: &ProcessSettings) -> Vec<SavedGroup> {
         discovered: group.discovered_ip(),
         presence: Some(group.presence()).filter(|&it| it != Presence::Listed),
         targets: targets(group),
+        routes: Routes::of(group),
         ..SavedGroup::default()
     };
     config.groups.iter().map(saved).collect()

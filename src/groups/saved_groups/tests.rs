@@ -8,6 +8,7 @@ fn groups(lines: &[&str]) -> Vec<SavedGroup> {
         SavedGroup {
             addresses: BTreeMap::new(),
             number: words[0].parse().unwrap(),
+            routes: Routes::default(),
             stick_id: None,
             cluster_id: None,
             service: None,
@@ -326,4 +327,28 @@ fn the_ids_of_a_cluster_are_saved_and_follow_a_renumbering() {
     let ids = [(0, 1), (1, 2)].map(|(number, id)| (GroupId(number), StickId(id)));
     assert_eq!(update.cluster_ids(), HashMap::from(ids));
     assert!(update.warnings()[0].contains("Their clients stay with them"));
+}
+
+#[test]
+fn a_group_that_lives_on_passes_no_order_to_an_heir_that_another_node_has() {
+    let service = |name: &str, ports: &str| {
+        format!("services.{name} = {{ ports = {ports}, servers = '10.0.0.1' }}\n")
+    };
+    let file = |services: &str| crate::config::valid(&format!("expiration = 9\n{services}"));
+    let folder = tempfile::tempdir().unwrap();
+    let mut saved = SavedGroups::load(&folder.path().join("sticks")).unwrap();
+    saved.save(saved.update_for(&file(&service("a", "[21, 22]"))));
+    saved.groups[0].order = StandingOrder::default().after_command(Status::Disabled, false);
+    let split = file(&(service("a", "21") + &service("b", "22")));
+    let renamed = file(&service("b", "[21, 22]"));
+    let heir = BTreeSet::from_iter(identities_of_name("b/10.0.0.1", &[]));
+    for (config, of_others, inherits) in [
+        (&split, &BTreeSet::new(), true),
+        (&split, &heir, false),
+        (&renamed, &heir, true),
+    ] {
+        let groups = saved.update_beside(config, of_others).groups;
+        let heir = groups.iter().find(|it| it.service.as_deref() == Some("b"));
+        assert_eq!(heir.unwrap().order.status.is_some(), inherits);
+    }
 }

@@ -21,11 +21,10 @@ use serde::{Deserialize, Serialize};
 use super::Proxy;
 use super::counters::HandedCounters;
 use super::limits::client_rates::HandedRates;
-use super::removed_names::GroupName;
 use super::session::HandedSession;
 use super::worker::Worker;
 use super::worker::inbox::WorkerTask;
-use crate::groups::HandedGroup;
+use crate::groups::{GroupName, HandedGroup};
 use crate::net::channel::{MAX_DESCRIPTORS, Outgoing};
 
 pub(crate) use arrival::{Arrival, ArrivingFlow};
@@ -96,7 +95,7 @@ impl Proxy {
         let (shared, groups) = (&self.shared, &self.generation().groups);
         HandedProxy {
             groups: groups.hand_over(),
-            group_names: shared.removed_names.with(groups),
+            group_names: groups.known_names(),
             counters: HandedCounters::of(shared),
             rates: shared.client_rates.hand_over(shared.clock.now()),
         }
@@ -107,8 +106,7 @@ impl Proxy {
     pub fn take_over(&self, handed: HandedProxy) {
         let generation = self.generation();
         generation.groups.take_over(&handed.groups);
-        let removed_names = &self.shared.removed_names;
-        removed_names.replace(handed.group_names, &generation.groups);
+        generation.groups.remember_removed(handed.group_names);
         self.statuses().accept_as_logged(&generation);
         handed.counters.add_to(&self.shared);
         self.shared.client_rates.take_over(handed.rates);

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use super::failure::MIN_WAIT;
 use super::{Session, Transport};
-use crate::groups::StickId;
+use crate::groups::{Machine, StickId};
 use crate::net::address::Endpoint;
 use crate::proxy::lasting::{Ends, Record};
 use crate::proxy::open_sessions::{OpenSession, Selection};
@@ -18,6 +18,7 @@ impl<T: Transport> Session<T> {
         let is_elsewhere = |(key, except): &(Key, _)| {
             T::connected(self).is_some() && self.is_of(cx, key.as_ref()) && group != Some(*except)
         };
+        let has_server = |machine: &Machine| self.endpoint().is_some_and(|it| machine.has(it));
         let has_message =
             |it| self.key().parts().message == Some(&self.config().message_in_key(it));
         selection
@@ -31,6 +32,7 @@ impl<T: Transport> Session<T> {
                 .services
                 .as_ref()
                 .is_none_or(|it| it.contains(&self.config().id))
+            && selection.machine.as_ref().is_none_or(has_server)
             && selection.message.as_deref().is_none_or(has_message)
             && selection.elsewhere.as_ref().is_none_or(is_elsewhere)
     }
