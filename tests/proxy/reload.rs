@@ -10,8 +10,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use crate::support;
 use rustix::process::Signal;
 use support::client;
-use support::health::wait_change;
-use support::{Backend, Fleet, Proxy, Traffic, eventually, netns, process, scaled};
+use support::{Backend, Fleet, Proxy, Traffic, eventually, http, netns, process, scaled};
 
 const PORT: u16 = 5280;
 
@@ -121,23 +120,18 @@ fn health_checks_follow_a_port_that_leaves_a_range() {
         on(vec![5280.into(), "5281-5282".into()]),
     );
     let mut proxy = Proxy::start(&range);
-    wait_change(&proxy, 0, 0, "Up -> Draining"); // two of them are closed
-    for (settings, told, change) in [
-        (
-            &split,
-            "ports: 5280 in a range → 5280 listed separately",
-            "Draining -> Up",
-        ),
-        (
-            &range,
-            "ports: 5280 listed separately → 5280 in a range",
-            "Up -> Draining",
-        ),
+    let checked_ports = |proxy: &Proxy| {
+        let checks = http::json(proxy.statistics(), "/api/v1/healthchecks");
+        checks[0]["targets"].as_array().unwrap().len()
+    };
+    assert_eq!(checked_ports(&proxy), 3);
+    for (settings, told, count) in [
+        (&split, "ports: 5280 in a range → 5280 listed separately", 1),
+        (&range, "ports: 5280 listed separately → 5280 in a range", 3),
     ] {
-        let mark = proxy.log.mark();
         let answer = proxy.reload(settings);
         assert!(answer.text.contains(told), "{}", answer.text);
-        wait_change(&proxy, mark, 0, change);
+        assert_eq!(checked_ports(&proxy), count);
     }
 }
 
