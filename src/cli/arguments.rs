@@ -105,7 +105,9 @@ const CONNECTIONS_HELP: &str = "\
 Examples:
   tcpffee connections --ip 192.0.2.7               the connections of one client
   tcpffee connections --group birch --json         those of a group, for programs
-  tcpffee connections close --ip 192.0.2.7         close those of the client";
+  tcpffee connections --source 10.0.0.1:33258      the client behind a line of a server's log
+  tcpffee connections close --ip 192.0.2.7         close those of the client
+  tcpffee connections close --host 192.0.2.20      close all to that machine";
 
 /// Shown at the end of `drain --help`.
 const DRAIN_HELP: &str = "\
@@ -199,7 +201,7 @@ pub(crate) enum Task {
     },
     /// Show or change the log levels of the running process
     Log {
-        /// Log levels as in RUST_LOG; `info` adds a line for each connection, `default` undoes a
+        /// Log levels as in the setting `log`; `info` adds a line for each connection, `default` undoes a
         /// change
         #[arg(value_hint = ValueHint::Other)]
         filter: Option<String>,
@@ -307,7 +309,7 @@ Examples:
 #[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
 pub(crate) enum ConnectionsTask {
     /// Reset the selected connections and UDP sessions on this node; the clients keep their groups
-    #[command(group = ArgGroup::new("which").args(["ip", "group"]).required(true).multiple(true))]
+    #[command(group = ArgGroup::new("which").args(["ip", "group", "host", "source"]).required(true).multiple(true))]
     Close(ConnectionsFilter),
 }
 

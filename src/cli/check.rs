@@ -43,8 +43,7 @@ pub fn check(state: &StateDir, config_path: Option<&Path>) -> ExitCode {
         return Exit::Refused.into();
     }
     let mut warnings: Vec<String> = loaded.warnings.iter().map(ToString::to_string).collect();
-    let filter = environment.rust_log.as_deref();
-    if let Some(Err(error)) = filter.map(logging::check_filter) {
+    if let Err(error) = logging::filter_of_variable(environment.rust_log.as_deref()) {
         warnings.push(error.to_string());
     }
     let registry = GroupRegistry::new(1);
@@ -90,6 +89,7 @@ fn summary(
     } else {
         lines.extend(peers(config).map(|(name, value)| row(name, &value)));
     }
+    lines.extend(config.log.iter().map(|it| row("log", &it.spec)));
     let mut services = Vec::from_iter(config.named_services());
     services.sort_by_key(|service| &service.name);
     for service in services {
@@ -205,23 +205,29 @@ fn connection_limits(file: &ProcessSettings, config: &ServiceSettings) -> Option
 /// Returns summary rows (label and value) for those rarely used settings that this service has.
 fn optional_rows(file: &ProcessSettings, config: &ServiceSettings) -> Vec<(&'static str, String)> {
     let mut clients = Vec::new();
-    if !config.allow.is_empty() {
-        clients.push(format!(
-            "only from {}",
-            first_of(&config.allow.get().networks)
-        ));
-    }
-    if !config.deny.is_empty() {
-        clients.push(format!(
-            "not from {}",
-            first_of(&config.deny.get().networks)
-        ));
+    for (words, list, file) in [
+        ("only from", &config.allow, &config.allow_file),
+        ("not from", &config.deny, &config.deny_file),
+    ] {
+        let listed = (!list.is_empty()).then(|| first_of(&list.get().networks));
+        let parts = Vec::from_iter(
+            listed
+                .into_iter()
+                .chain(file.iter().map(ToString::to_string)),
+        );
+        if !parts.is_empty() {
+            clients.push(format!("{words} {}", parts.join(" and ")));
+        }
     }
     if let Some(max) = config.max_connections_per_client {
         clients.push(format!("at most {max} connections each"));
     }
     if let Some(rate) = config.max_new_connections_per_second_per_client {
         clients.push(format!("at most {rate} new connections each per second"));
+    }
+    if !config.unlimited_clients.is_empty() {
+        let exempt = first_of(&config.unlimited_clients.get().networks);
+        clients.push(format!("no limit for {exempt}"));
     }
     let mut rows = Vec::new();
     if !clients.is_empty() {

@@ -17,7 +17,7 @@ pub fn connections(state: &StateDir, filter: &ConnectionsFilter, json: bool) -> 
     let columns = columns
         .into_iter()
         .chain(["AGE", "IDLE", "IN", "OUT"].map(right))
-        .chain([left("NOTE")]);
+        .chain(["SOURCE", "NOTE"].map(left));
     let list = List {
         command: &|after| Command::Connections {
             filter: filter.clone(),
@@ -43,6 +43,7 @@ fn row(connection: &Connection) -> Vec<String> {
         duration(connection.idle_seconds),
         bytes(connection.bytes_in as f64),
         bytes(connection.bytes_out as f64),
+        escaped(connection.source.as_deref().unwrap_or("-")),
         note.unwrap_or_default().to_owned(),
     ]
 }

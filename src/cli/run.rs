@@ -80,6 +80,7 @@ fn start_from_file(
     let config_path = config_path.unwrap_or_else(|| environment.config_path.clone());
     let config_stamp = config::FileStamp::of(&config_path);
     let mut loaded = config::read_at_start(&config_path, &environment)?;
+    logging::follow_setting(loaded.config.log.as_ref());
     let mut wait = NameWait::default();
     let pid_path = environment.pid_path().to_owned();
     let wait_for_names = |why: &NodeIdError, pause| {

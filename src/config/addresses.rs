@@ -318,7 +318,7 @@ impl fmt::Display for UnixPath {
 }
 
 /// A network in CIDR notation.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct IpNetwork {
     /// The network's address, with all host bits zero.
     pub address: IpAddr,
@@ -358,6 +358,16 @@ const MAPPED_BITS: u8 = 96;
 /// # Errors
 /// Returns a description of what was expected instead of `text`.
 pub fn network(text: &str) -> Result<IpNetwork, String> {
+    match network_around(text)? {
+        (network, address) if network.address == address => Ok(network),
+        (network, _) => Err(format!(
+            "an address without bits beyond its prefix, such as \"{network}\""
+        )),
+    }
+}
+
+/// Works like [`network`], but accepts bits beyond the prefix. Also returns the address as written.
+pub(super) fn network_around(text: &str) -> Result<(IpNetwork, IpAddr), String> {
     let expected = "a network such as \"10.0.0.0/8\"";
     let (address_text, prefix_text) = match text.split_once('/') {
         Some((address, prefix)) => (address, Some(prefix)),
@@ -380,13 +390,7 @@ pub fn network(text: &str) -> Result<IpNetwork, String> {
         address: masked(address, prefix),
         prefix,
     };
-    if network.address == address {
-        Ok(network)
-    } else {
-        Err(format!(
-            "an address without bits beyond its prefix, such as \"{network}\""
-        ))
-    }
+    Ok((network, address))
 }
 
 pub(super) fn family_bits(address: IpAddr) -> u8 {

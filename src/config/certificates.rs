@@ -14,10 +14,10 @@ use rustls::sign::CertifiedKey;
 use rustls::{Error, InconsistentKeys, RootCertStore};
 
 use super::healthchecks::HealthCheck;
-use super::load::too_large;
+use super::load::named_file_text;
 use super::table::Table;
-use super::text::{BYTE_ORDER_MARK, decode};
-use crate::util::{counted, read_at_most};
+use super::text::BYTE_ORDER_MARK;
+use crate::util::counted;
 
 const NO_CERTIFICATE: &str =
     "has no usable certificate, expected PEM (-----BEGIN CERTIFICATE-----)";
@@ -199,18 +199,7 @@ fn certificates_in(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> 
 /// lack line ends.
 fn pem_text(path: &Path) -> Result<String, String> {
     const MAX_PEM_BYTES: u64 = 4 << 20;
-    let unreadable = |error| format!("{path:?} cannot be read: {error}");
-    // Accept only regular files, because opening a pipe would block.
-    if !path.metadata().map_err(unreadable)?.is_file() {
-        return Err(format!("{path:?} is not a regular file"));
-    }
-    let file = std::fs::File::open(path).map_err(unreadable)?;
-    let bytes = read_at_most(file, MAX_PEM_BYTES + 1).map_err(unreadable)?;
-    if bytes.len() as u64 > MAX_PEM_BYTES {
-        return Err(format!("{path:?} {}", too_large(MAX_PEM_BYTES)));
-    }
-    let text = decode(bytes.clone()).unwrap_or_else(|_| String::from_utf8_lossy(&bytes).into());
-    let text = text.replace(BYTE_ORDER_MARK, "\n");
+    let text = named_file_text(path, MAX_PEM_BYTES)?.replace(BYTE_ORDER_MARK, "\n");
     let text = text.replace("-----BEGIN ", "\n-----BEGIN ");
     Ok(Vec::from_iter(text.lines().map(str::trim)).join("\n"))
 }

@@ -11,14 +11,17 @@ use tcpffee_raft::settings::MAX_HEARTBEAT_MS;
 
 use super::addresses::{Host, show_ports};
 use super::choices::NoQuorum;
+use super::environment::Environment;
 use super::peer_settings::PeerSettings;
 use super::service_checks::{expiration, networks};
 use super::settings::ProcessSettings;
 use super::table::{Entry, Table};
+use crate::logging::{self, Filter};
 
 /// Reports conflicts among the process-wide settings, such as Raft timing, peers and movable
 /// addresses.
-pub(super) fn check(top: &Table<'_>, config: &ProcessSettings) {
+pub(super) fn check(top: &Table<'_>, config: &ProcessSettings, env: &Environment) {
+    log_filter(top, config, env);
     if !config.top_level().has_ports() {
         // Run these two checks here if the top level has no ports, because `check_service` runs
         // only for services with ports.
@@ -32,6 +35,20 @@ pub(super) fn check(top: &Table<'_>, config: &ProcessSettings) {
         .filter(|_| !config.movable_addresses.is_empty())
     {
         movable_addresses(&entry, config);
+    }
+}
+
+fn log_filter(top: &Table<'_>, config: &ProcessSettings, env: &Environment) {
+    let Some((entry, filter)) = top.get("log").zip(config.log.as_ref()) else {
+        return;
+    };
+    if let Ok(Some(variable)) = logging::filter_of_variable(env.rust_log.as_deref()) {
+        entry.warn(format!(
+            "without effect: RUST_LOG is set to {:?}; remove that variable, and restart",
+            variable.spec
+        ));
+    } else if !filter.has_general_level() {
+        entry.warn(Filter::SILENCES_OTHERS);
     }
 }
 

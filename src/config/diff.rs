@@ -173,8 +173,9 @@ pub(crate) fn changes(old: &ProcessSettings, new: &ProcessSettings) -> Changes {
     for protocol in Protocol::ALL {
         changes.ports(protocol, old.top_level(), new.top_level());
     }
-    let ports = Protocol::ALL.map(Protocol::ports_key);
-    changes.compare(top_settings(old, &ports), top_settings(new, &ports));
+    let except = ["ports", "udp_ports", "allow_file", "deny_file"];
+    changes.compare(top_settings(old, &except), top_settings(new, &except));
+    changes.list_files(old, new);
     if old.raft_bind_addr != new.raft_bind_addr {
         // `raft_bind_addr` has changed, which also changes the four Raft sockets that default to
         // it. Report only the one change, and leave out the sockets.
@@ -303,7 +304,7 @@ impl Changes {
             for protocol in Protocol::ALL {
                 self.ports(protocol, from, to);
             }
-            let except = ["ports", "udp_ports", "key"];
+            let except = ["ports", "udp_ports", "key", "allow_file", "deny_file"];
             self.compare(
                 service_settings(from, &except),
                 service_settings(to, &except),
@@ -314,6 +315,32 @@ impl Changes {
             }
             self.interfaces(from, to);
             self.group_model(old.group_model(id), new.group_model(id));
+        }
+    }
+
+    /// Records how many networks came and went in each `allow_file` and `deny_file`. A change that
+    /// several services share is listed once, for the top level if that has it.
+    fn list_files(&mut self, old: &ProcessSettings, new: &ProcessSettings) {
+        let mut listed = Vec::new();
+        for to in &new.services {
+            let Some(from) = old.service(to.id) else {
+                continue;
+            };
+            for change @ (key, before, now) in [
+                ("allow_file", &from.allow_file, &to.allow_file),
+                ("deny_file", &from.deny_file, &to.deny_file),
+            ] {
+                if before == now || listed.contains(&change) {
+                    continue;
+                }
+                listed.push(change);
+                let shown = now.as_ref().map(|now| match before {
+                    Some(before) => now.describe_after(before),
+                    None => now.to_string(),
+                });
+                let before = before.as_ref().map(ToString::to_string);
+                self.add(to.prefix() + key, TakesEffect::Live, before, shown);
+            }
         }
     }
 

@@ -106,6 +106,22 @@ fn read_bytes(path: &Path) -> Result<Vec<u8>, String> {
     }
 }
 
+/// Reads a text file that a setting names. Bytes that are not UTF-8 are replaced, because a comment may
+/// have any encoding. The error is a sentence that begins with the path.
+pub(super) fn named_file_text(path: &Path, max_bytes: u64) -> Result<String, String> {
+    let unreadable = |error| format!("{path:?} cannot be read: {error}");
+    // Accept only regular files, because opening a pipe would block.
+    if !path.metadata().map_err(unreadable)?.is_file() {
+        return Err(format!("{path:?} is not a regular file"));
+    }
+    let file = std::fs::File::open(path).map_err(unreadable)?;
+    let bytes = read_at_most(file, max_bytes + 1).map_err(unreadable)?;
+    if bytes.len() as u64 > max_bytes {
+        return Err(format!("{path:?} {}", too_large(max_bytes)));
+    }
+    Ok(text::decode(bytes.clone()).unwrap_or_else(|_| String::from_utf8_lossy(&bytes).into()))
+}
+
 pub(super) fn too_large(max_bytes: u64) -> String {
     let mib = max_bytes >> 20;
     format!("is larger than {mib} MiB, expected a smaller file")

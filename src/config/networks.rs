@@ -1,4 +1,4 @@
-//! Stores the lists of networks: `allow`, `deny` and `accept_proxy_from`.
+//! Stores lists of networks, such as `allow`, `deny` and `accept_proxy_from`.
 //!
 //! The lists may be long, and are searched at every accept. So each list is stored as sorted,
 //! non-overlapping ranges. A binary search then takes 18 comparisons for 200,000 networks.
@@ -15,7 +15,10 @@ use super::lists::read_network;
 use super::table::{Entry, Table};
 use super::value::{Show, Value};
 
-/// The value of `allow` or `deny`. It is copied and compared in constant time, because hundreds of
+/// The most networks in `allow` or `deny`, together with those of its file.
+pub(super) const MAX_NETWORKS: usize = 200_000;
+
+/// A list such as `allow` or `deny`. It is copied and compared in constant time, because hundreds of
 /// services can inherit one list, and a reload compares the list for each of their groups.
 #[derive(Clone, Debug)]
 pub(crate) struct NetworkList {
@@ -29,12 +32,25 @@ pub(crate) struct NetworkList {
 /// The networks of a [`NetworkList`].
 #[derive(Debug, Default)]
 pub(crate) struct Listed {
-    /// The networks in the order of the file, each once.
+    /// The networks, each once. Those of a setting have the order in which it lists them.
     pub networks: Vec<IpNetwork>,
     pub sorted: Networks,
 }
 
 impl NetworkList {
+    /// Creates a list from networks of which none is repeated.
+    pub(super) fn of_distinct(listed: Vec<IpNetwork>) -> NetworkList {
+        static HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::new);
+        NetworkList {
+            hash: HASHER.hash_one(&listed),
+            is_empty: listed.is_empty(),
+            content: Arc::new(ArcSwap::from_pointee(Listed {
+                sorted: Networks::new(&listed),
+                networks: listed,
+            })),
+        }
+    }
+
     /// Reads the setting `key` of a service. If a named service does not set it, the service shares
     /// `inherited`, the top level's list.
     pub(super) fn of_service(
@@ -67,17 +83,9 @@ impl NetworkList {
 
 impl From<Vec<IpNetwork>> for NetworkList {
     fn from(mut listed: Vec<IpNetwork>) -> NetworkList {
-        static HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::new);
         let mut seen = HashSet::with_capacity(listed.len());
         listed.retain(|&network| seen.insert(network));
-        NetworkList {
-            hash: HASHER.hash_one(&listed),
-            is_empty: listed.is_empty(),
-            content: Arc::new(ArcSwap::from_pointee(Listed {
-                sorted: Networks::new(&listed),
-                networks: listed,
-            })),
-        }
+        NetworkList::of_distinct(listed)
     }
 }
 

@@ -4,11 +4,11 @@
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::time::Duration;
 
+use super::access::{self, ALLOW_KEYS, DENY_KEYS};
 use super::addresses::{IpNetwork, show_ports};
 use super::choices::{Balance, Protocol};
 use super::client_key::{ClientKey, MessagePart};
 use super::group_settings::GroupSettings;
-use super::networks::NetworkList;
 use super::scopes::INHERITED_KEYS;
 use super::service_settings::ServiceSettings;
 use super::settings::ProcessSettings;
@@ -101,34 +101,6 @@ fn srv_name(table: &Table<'_>, config: &ServiceSettings) {
             "this is the name of SRV records, but only A and AAAA records are looked up; give a host name and \
              the port, such as \"app.example.net:5280\"",
         );
-    }
-}
-
-/// Warns if a service's own `allow` or `deny` admits clients that the top level's lists reject. A
-/// service's lists replace the top level's, but operators often expect them to be added.
-pub(super) fn warn_of_replaced_access_lists(
-    table: &Table<'_>,
-    config: &ServiceSettings,
-    top: &ServiceSettings,
-) {
-    let [allow, deny, top_allow, top_deny] =
-        [&config.allow, &config.deny, &top.allow, &top.deny].map(NetworkList::get);
-    let gets_in = |network: &&IpNetwork| {
-        !deny.sorted.covers(network) && (config.allow.is_empty() || allow.sorted.overlaps(network))
-    };
-    if let Some(entry) = table.own("deny")
-        && let Some(network) = top_deny.networks.iter().find(gets_in)
-    {
-        entry.warn(format!("replaces the top level's deny, so {network} may use this service; to keep it out, list it here too"));
-    }
-    let Some(entry) = table.own("allow").filter(|_| !top.allow.is_empty()) else {
-        return;
-    };
-    let mut admitted = allow.networks.iter().filter(gets_in);
-    let added = admitted.find(|it| !top_allow.sorted.covers(it));
-    if added.is_some() || config.allow.is_empty() {
-        let added = added.map_or("every address".to_owned(), ToString::to_string);
-        entry.warn(format!("replaces the top level's allow, so {added} may use this service; if that is meant, set allow in each service instead"));
     }
 }
 
@@ -233,8 +205,9 @@ fn entry_unless_inheritable<'a>(table: &Table<'a>, key: &str) -> Option<Entry<'a
 /// Warns about unsafe or contradictory networks in `accept_proxy_from`,
 /// `accept_proxy_optional_from`, `allow` and `deny`.
 pub(super) fn networks(top: &Table<'_>, config: &ServiceSettings) {
-    let deny = config.deny.get();
-    let is_denied = |network: &IpNetwork| deny.sorted.covers(network);
+    access::check_files(top, config);
+    let (allow, deny) = (config.allowed(), config.denied());
+    let is_denied = |network: &IpNetwork| deny.covers(network);
     for (key, networks) in [
         ("accept_proxy_from", &config.accept_proxy_from),
         (
@@ -260,8 +233,10 @@ pub(super) fn networks(top: &Table<'_>, config: &ServiceSettings) {
         }
     }
     // A service that inherits both lists would only repeat the top level's warning.
-    let has_own_list = top.own("allow").or(top.own("deny")).is_some();
-    let Some(entry) = top.get("deny").filter(|_| has_own_list) else {
+    let mut keys = ALLOW_KEYS.iter().chain(&DENY_KEYS);
+    let has_own_list = keys.any(|key| top.own(key).is_some());
+    let entry = DENY_KEYS.iter().find_map(|key| top.get(key));
+    let Some(entry) = entry.filter(|_| has_own_list) else {
         return;
     };
     let families = [Ipv6Addr::UNSPECIFIED.into(), Ipv4Addr::UNSPECIFIED.into()];
@@ -270,7 +245,7 @@ pub(super) fn networks(top: &Table<'_>, config: &ServiceSettings) {
         [true, false] => entry.warn("no IPv6 client is served"),
         [false, true] => entry.warn("no IPv4 client is served"),
         [false, false] => {
-            if !config.allow.is_empty() && config.allow.get().networks.iter().all(is_denied) {
+            if !allow.is_empty() && allow.networks().all(|it| is_denied(it.1)) {
                 entry.warn("no client is served: it covers everything that allow lists");
             }
         }
@@ -281,8 +256,8 @@ fn is_whole_family(network: &IpNetwork) -> bool {
     network.prefix == 0
 }
 
-/// Warns about a `max_connections_per_client` that is never reached, and about a `queue_timeout`
-/// that has no effect or exceeds `expiration`.
+/// Warns about a `max_connections_per_client` that is never reached, an exemption from no limit, and a
+/// `queue_timeout` that has no effect or exceeds `expiration`.
 fn limits(
     top: &Table<'_>,
     process: &ProcessSettings,
@@ -298,6 +273,13 @@ fn limits(
         entry.warn(format!(
             "never reached: all clients together have at most {all} connections (max_connections)"
         ));
+    }
+    if let Some(entry) = entry_unless_inheritable(top, "unlimited_clients")
+        && !config.unlimited_clients.is_empty()
+        && config.max_connections_per_client.is_none()
+        && config.max_new_connections_per_second_per_client.is_none()
+    {
+        entry.warn("without effect: there is no limit for each client");
     }
     let has_queue = groups.iter().any(|it| it.max_connections.is_some());
     let queue_timeout = top.get("queue_timeout");

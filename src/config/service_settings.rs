@@ -18,7 +18,8 @@ use super::key::{
     HOUR_MS, Key, TakesEffect, ValueType, YEAR_MS, integer, list, other, seconds, settings, text,
 };
 use super::key_type::KeyType;
-use super::networks::NetworkList;
+use super::list_files::{ListFile, ListFiles};
+use super::networks::{MAX_NETWORKS, NetworkList};
 use super::services::ServiceId;
 use super::settings::LONGEST_EXPIRATION;
 use super::table::Table;
@@ -30,14 +31,13 @@ const PORTS: ValueType = other(
     r#"a list of ports from 1 to 65535 and ranges such as "6000-6099", each port once"#,
 );
 pub(super) const UDP_RESPONSES: ValueType = integer(0, 1_000_000);
-const CLIENT_NETWORKS: ValueType = list(
-    200_000,
-    "a network such as \"192.0.2.0/24\", or a list of them",
-);
+const NETWORKS: &str = r#"a network such as "192.0.2.0/24", or a list of them"#;
+const CLIENT_NETWORKS: ValueType = list(MAX_NETWORKS, NETWORKS);
+const LIST_FILE: ValueType = other("string", r#"the path of a file, or "" for none"#);
 
 settings! {
     /// The settings of one service: the top level of the file, or a table `[services.NAME]`.
-    pub(crate) struct ServiceSettings in "", read(table, name: Option<&str>, has_ports: bool, top: Option<&ServiceSettings>) {
+    pub(crate) struct ServiceSettings in "", read(table, name: Option<&str>, has_ports: bool, top: Option<&ServiceSettings>, files: &ListFiles) {
         /// Addresses to listen on.
         ///
         /// `"0.0.0.0"` means every IPv4 address. `"::"` means every IPv6 address. It also covers
@@ -162,19 +162,31 @@ settings! {
         /// even if it reads no data.
         tcp_keepalive: Duration =
             ValueType::WholeSeconds { min: 1, max: 32_767 }, Toml("60"), "20", NewConnections;
-        /// Networks or addresses whose clients are accepted. If the list is empty, all clients are
-        /// accepted.
+        /// Networks or addresses whose clients are accepted. If the list is empty and there is no
+        /// `allow_file`, all clients are accepted.
         ///
         /// A network matches only its own IP family; `::ffff:192.0.2.0/120` is treated as IPv4.
         allow: NetworkList =
             CLIENT_NETWORKS, Empty("[]", "everybody"), r#"["192.0.2.0/24", "2001:db8::/32"]"#, Live,
             by NetworkList::of_service(table, "allow", top.map(|it| &it.allow));
+        /// A file with further entries for `allow`, in the format of `deny_file`. It must have at least
+        /// one entry.
+        allow_file: Option<ListFile> = LIST_FILE, Empty(r#""""#, "none"), r#""/etc/tcpffee/allowed.txt""#, Live,
+            by files.of_service(table, "allow_file");
         /// Networks whose clients are rejected, even if `allow` lists them.
         ///
         /// Behind a load balancer, the list applies both to the balancer's own address and to the
         /// client address in its PROXY protocol header.
         deny: NetworkList = CLIENT_NETWORKS, Empty("[]", "nobody"), r#""198.51.100.0/24""#, Live,
             by NetworkList::of_service(table, "deny", top.map(|it| &it.deny));
+        /// A file with further entries for `deny`: one address or network on each line. It is read at
+        /// each start, reload and upgrade.
+        ///
+        /// Comments after `#` or `;`, empty lines, repeated entries and bits beyond the prefix are
+        /// accepted. Any other line, or a missing file, is an error. A service with its own `deny`
+        /// still inherits this file.
+        deny_file: Option<ListFile> = LIST_FILE, Empty(r#""""#, "none"), r#""/etc/tcpffee/blocked.txt""#, Live,
+            by files.of_service(table, "deny_file");
         /// Maximum number of simultaneous connections from one address (see `key_ipv6_prefix`).
         max_connections_per_client: Option<u32> =
             integer(1, 10_000_000), Unset("none"), "100", Live;
@@ -185,6 +197,13 @@ settings! {
         max_new_connections_per_second_per_client: Option<PerSecond> =
             ValueType::PerSecond { min_thousandths: 1, max_thousandths: 1_000_000_000 },
             Unset("none"), "20", Live;
+        /// Networks or addresses to which `max_connections_per_client` and
+        /// `max_new_connections_per_second_per_client` do not apply.
+        ///
+        /// List the addresses that many users share, such as that of a VPN. `allow`, `deny` and all
+        /// other limits still apply.
+        unlimited_clients: NetworkList = list(4096, NETWORKS), Empty("[]", "none"), r#"["192.0.2.7", "10.8.0.0/16"]"#, Live,
+            by NetworkList::of_service(table, "unlimited_clients", top.map(|it| &it.unlimited_clients));
         /// Maximum number of simultaneous connections and UDP sessions of this service on this
         /// node. Further connections wait in the backlog.
         ///
@@ -311,6 +330,23 @@ impl ServiceSettings {
             IpAddr::V4(_) => ip.is_ipv4(),
             IpAddr::V6(_) => ip.is_ipv6() || !self.is_v6only(),
         })
+    }
+
+    /// Returns the `max_connections_per_client` that applies to the client with the address `ip`.
+    pub fn connection_limit_of(&self, ip: IpAddr) -> Option<u32> {
+        let limit = self.max_connections_per_client;
+        limit.filter(|_| self.is_limited(ip))
+    }
+
+    /// Returns the `max_new_connections_per_second_per_client` that applies to the client with the
+    /// address `ip`.
+    pub fn rate_limit_of(&self, ip: IpAddr) -> Option<PerSecond> {
+        let limit = self.max_new_connections_per_second_per_client;
+        limit.filter(|_| self.is_limited(ip))
+    }
+
+    fn is_limited(&self, ip: IpAddr) -> bool {
+        self.unlimited_clients.is_empty() || !self.unlimited_clients.get().sorted.contains(ip)
     }
 
     /// Returns what identifies the service's clients. This is its `key` setting if there is one.

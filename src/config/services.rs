@@ -15,12 +15,13 @@ use super::client_key::ClientKey;
 use super::environment::Environment;
 use super::groups::{GroupReader, report_services_without_servers};
 use super::key_type::KeyType;
+use super::list_files::ListFiles;
 use super::scopes::OWN_KEYS;
 use super::service_settings::ServiceSettings;
 use super::settings::ProcessSettings;
 use super::table::{Entry, Table};
 use super::{Balance, ClientPattern, GroupSettings};
-use super::{checks, peers, service_checks, sockets};
+use super::{access, checks, peers, service_checks, sockets};
 use crate::logging::Program;
 use crate::util::stable_hash;
 
@@ -73,10 +74,11 @@ pub(super) fn read(top: &Table<'_>, env: &Environment) -> Option<ProcessSettings
     let top_has_ports = !is_witness
         && (top.get("services").is_none() || serving_keys.iter().any(|key| top.get(key).is_some()));
     let has_ports = |name: &Option<&str>| name.is_some() || top_has_ports;
+    let files = ListFiles::default();
     let mut services: Vec<(Arc<ServiceSettings>, _)> = Vec::new();
     for (name, table) in &tables {
         let top_level = services.first().map(|(it, _)| it.as_ref());
-        let mut service = ServiceSettings::read(table, *name, has_ports(name), top_level)?;
+        let mut service = ServiceSettings::read(table, *name, has_ports(name), top_level, &files)?;
         if name.is_some() {
             // A named service's key defaults to the address. `TCPFFEE_KEY_TYPE` applies only to the
             // top level.
@@ -105,7 +107,7 @@ pub(super) fn read(top: &Table<'_>, env: &Environment) -> Option<ProcessSettings
         if has_ports(&service.name.as_deref()) {
             groups.read(table, &config, service, &key);
             service_checks::check_service(table, &config, service, &key, &groups.of(service.id));
-            service_checks::warn_of_replaced_access_lists(table, service, &services[0].0);
+            access::warn_of_replaced_lists(table, service, &services[0].0);
             service_checks::warn_of_inherited_udp_responses(table, service, &services[0].0);
         } else if !is_witness {
             warn_of_unused(table);
@@ -117,7 +119,7 @@ pub(super) fn read(top: &Table<'_>, env: &Environment) -> Option<ProcessSettings
     config.services = services.into_iter().map(|(service, _)| service).collect();
     config.services.sort_by_key(|service| service.id);
     groups.put_into(&mut config);
-    checks::check(top, &config);
+    checks::check(top, &config, env);
     Some(config)
 }
 

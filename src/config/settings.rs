@@ -24,6 +24,7 @@ use super::peer_settings::{PeerSettings, RaftSockets};
 use super::service_settings::ServiceSettings;
 use super::table::Table;
 use super::value::{self, Setting, Show, TimeOrNever};
+use crate::logging::Filter;
 
 pub(super) const PORT: ValueType = integer(1, 65535);
 pub(super) const SOCKET: ValueType = other(
@@ -107,6 +108,12 @@ settings! {
         stats_hosts: Vec<HostPattern> =
             list(64, r#"a host name, or "*." and a domain for all names below it, or a list of them"#),
             Empty("[]", "none"), r#"["metrics.example.net", "*.proxies.example.net"]"#, Live;
+        /// Log levels by module, see docs/LOG.md. `"info"` adds a line for each connection.
+        ///
+        /// The variable `RUST_LOG` outranks this setting, and the command `tcpffee log` outranks both.
+        log: Option<Arc<Filter>> =
+            other("string", r#"levels such as "info", or a list such as "info,tcpffee::session=debug""#),
+            Unset(r#"`"info,tcpffee::session=off"`"#), r#""info""#, Live;
         /// IP address of the four Raft sockets, whose default ports are 2341 to 2344.
         ///
         /// With `"0.0.0.0"`, all nodes can use the same file. Setting a `raft_…_bind_socket`

@@ -5,7 +5,7 @@ use super::choices::{nearest, normalized};
 use super::problems::Fault;
 use super::reference::{KEYS, names_below, pattern_below};
 use super::table::Table;
-use super::variables::{RUST_LOG, VARIABLES};
+use super::variables::VARIABLES;
 
 /// The maximum number of names in one "did you mean" suggestion.
 const MAX_SUGGESTED: usize = 3;
@@ -67,6 +67,10 @@ const AT_TOP: &[ForeignNames] = &[
     (
         "affinity expire expires persistence session_timeout stick stickiness ttl",
         &["expiration"],
+    ),
+    (
+        "debug log_level logging loglevel rust_log verbosity",
+        &["log"],
     ),
     ("whitelist", &["allow"]),
     ("blacklist block blocklist", &["deny"]),
@@ -200,20 +204,9 @@ fn suggested_key(name: &str, table: &str) -> Option<String> {
     key_of_other_table(name, |known| known == near)
 }
 
-/// Returns the environment variable to suggest for an unknown key, such as `RUST_LOG` for
-/// `log_level`.
+/// Returns the environment variable to suggest for an unknown key, such as `TCPFFEE_PID_PATH` for
+/// `pid_path`.
 fn variable_for_key(plain: &str) -> Option<&'static str> {
-    const LOG: [&str; 6] = [
-        "debug",
-        "log",
-        "log_level",
-        "logging",
-        "loglevel",
-        "verbosity",
-    ];
-    if LOG.contains(&plain) {
-        return Some(RUST_LOG.name);
-    }
     let mut names = VARIABLES.iter().map(|variable| variable.name);
     names.find(|name| {
         let name = normalized(name);
@@ -315,7 +308,7 @@ mod tests {
             ),
             ("", "expiration_seconds", "\"expiration\""),
             ("", "backup", "\"groups.N.backup\""),
-            ("", "log_level", "the environment variable RUST_LOG"),
+            ("", "log_level", "\"log\""),
             ("", "key_type", "the environment variable TCPFFEE_KEY_TYPE"),
             ("groups.N", "server", "\"portmap\""),
             (

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use toml::de::DeValue;
@@ -11,6 +12,7 @@ use super::key::{Absent, Key, ValueType, thousandths};
 use super::problems::Report;
 use super::secrets::may_be_peer_secret;
 use super::table::Entry;
+use crate::logging::Filter;
 use crate::util::clock::in_ms;
 
 /// A type that can be read from a value in the configuration file.
@@ -225,6 +227,20 @@ impl Value for PathBuf {
 impl Show for PathBuf {
     fn text(&self) -> Option<String> {
         Some(self.display().to_string())
+    }
+}
+
+/// Reads the setting `log`.
+impl Value for Arc<Filter> {
+    fn read(entry: &Entry<'_>) -> Option<Arc<Filter>> {
+        let filter = Filter::parse_strictly(entry.text()?.trim());
+        filter.map(Arc::new).map_err(|why| entry.error(why)).ok()
+    }
+}
+
+impl Show for Arc<Filter> {
+    fn text(&self) -> Option<String> {
+        Some(self.spec.clone())
     }
 }
 

@@ -69,7 +69,7 @@ variables! {
     /// Offset in a client's first message before which its key ends. With start 0 and end 8, the key is
     /// the first 8 bytes. Required for the `FIRST_MESSAGE_SLICE` key types.
     SLICE_END = "TCPFFEE_KEY_FIRST_MESSAGE_SLICE_END", "1 to 4096, greater than the start", "none";
-    /// Log levels by module, see docs/LOG.md.
+    /// Log levels by module, see docs/LOG.md. It outranks the setting `log`.
     ///
     /// `info` adds a line for each connection.
     RUST_LOG = "RUST_LOG", "filter", "info,tcpffee::session=off";

@@ -29,7 +29,7 @@ pub(crate) enum Command {
     SticksExport { after: Option<ExportPosition> },
     /// Return a page of this node's connections.
     Connections {
-        /// Selects the connections to return, by address or group.
+        /// Selects the connections to return.
         filter: ConnectionsFilter,
         /// The cursor `next` from the previous page, or `None` for the first page.
         after: Option<String>,

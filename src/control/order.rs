@@ -12,11 +12,11 @@ use serde::{Deserialize, Serialize};
 
 use super::chosen_groups::ChosenGroups;
 use super::command::{SeenOrders, WaitStart};
+use super::connections_filter::ConnectionsFilter;
 use super::import::ImportStep;
 use super::rebalance::RebalanceStep;
 use super::{EXIT_FAILED, Response, ResponseKind};
 use crate::groups::Status;
-use crate::proxy::{Selection, View};
 use crate::stick_table::AddressFilter;
 use crate::util::listed;
 use crate::util::node_hosts::with_hosts;
@@ -312,6 +312,16 @@ impl Order {
         }
     }
 
+    /// Returns whether the log names the command and its sender. An import or a rebalance has many
+    /// steps, of which only one is logged.
+    pub fn is_logged(&self) -> bool {
+        match self {
+            Order::SticksImport(step) => matches!(step, ImportStep::Finish(_)),
+            Order::SticksRebalance(step) => !matches!(step, RebalanceStep::Continue { .. }),
+            _ => true,
+        }
+    }
+
     /// Returns the option for which a process of 0.6.0 or older refuses this order, if there is one.
     pub fn newer_option(&self) -> Option<&'static str> {
         match self {
@@ -374,41 +384,6 @@ impl std::fmt::Display for Order {
             Order::ConnectionsClose(filter) => write!(f, "connections close{filter}"),
             Order::ClusterForm { yes } => write!(f, "cluster form{}", option(yes, " --yes")),
         }
-    }
-}
-
-/// The options `--ip` and `--group`, which select the connections that a command lists or closes.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, clap::Args)]
-#[serde(deny_unknown_fields)]
-#[command(about = None, long_about = None)]
-pub struct ConnectionsFilter {
-    /// Only connections from this address or network
-    #[arg(long, value_name = "ADDRESS[/BITS]", value_parser = address_or_network,
-          value_hint = ValueHint::Other)]
-    pub(crate) ip: Option<String>,
-    /// Only connections of this group
-    #[arg(long, value_name = "GROUP", value_hint = ValueHint::Other)]
-    pub(crate) group: Option<String>,
-}
-
-impl ConnectionsFilter {
-    pub(crate) fn selection(&self, proxy: &View) -> Result<Selection, String> {
-        let address = self.ip.as_deref().map(address_filter).transpose()?;
-        let of_group = self.group.as_deref().map(|it| proxy.select_group(it));
-        Ok(Selection {
-            address,
-            ..of_group.transpose()?.unwrap_or_default()
-        })
-    }
-}
-
-/// Formats the options as they are typed on the command line, each preceded by a space.
-impl std::fmt::Display for ConnectionsFilter {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        self.ip.iter().try_for_each(|ip| write!(f, " --ip {ip}"))?;
-        self.group
-            .iter()
-            .try_for_each(|group| write!(f, " --group {group}"))
     }
 }
 

@@ -364,9 +364,9 @@ impl Server {
 
     /// Passes an order to the supervisor, and its responses to the client.
     fn pass_on(&self, stream: &UnixStream, order: Order) -> io::Result<()> {
-        // Do not log the steps of an import. There are many, and the import logs its own result.
-        if !matches!(order, Order::SticksImport(_) | Order::SticksRebalance(_)) {
-            log::info!("`{order}` received by the control socket");
+        if order.is_logged() {
+            let account = account_of(stream);
+            log::info!("`{order}` received by the control socket, from {account}");
         }
         let (reply, responses) = Reply::new();
         let pending = PendingOrder { order, reply };
@@ -374,6 +374,18 @@ impl Server {
         // `Reply` sends an error to the client.
         drop(self.orders.send_timeout(pending, CLIENT_TIMEOUT));
         forward(stream, &responses)
+    }
+}
+
+/// Describes the Unix account of the client, as the kernel reports it: `root (uid 0)`.
+fn account_of(stream: &UnixStream) -> String {
+    let Ok(peer) = rustix::net::sockopt::socket_peercred(stream) else {
+        return "an unknown account".to_owned();
+    };
+    let uid = peer.uid.as_raw();
+    match nix::unistd::User::from_uid(uid.into()) {
+        Ok(Some(user)) => format!("{} (uid {uid})", user.name),
+        Ok(None) | Err(_) => format!("uid {uid}"),
     }
 }
 

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
-use super::Group;
+use super::{Group, Groups};
 use crate::config::TargetAddr;
 use crate::config::addresses::plain_name;
 use crate::net::address::Endpoint;
@@ -38,6 +38,20 @@ impl Machine {
                 .extend(address.map(|it| it.ip().to_canonical()));
         }
         machine
+    }
+
+    /// Adds the addresses of those targets of `groups` that have this machine's name. The name may
+    /// resolve differently for a command, or not at all.
+    pub fn add_addresses_from(&mut self, groups: &Groups) {
+        for (_, target) in groups.iter().flat_map(|it| it.targets.firsts()) {
+            if let TargetAddr::Name { host, .. } = &target.configured
+                && self.names.contains(&plain_name(host))
+            {
+                let addresses = target.addresses().iter();
+                self.addresses
+                    .extend(addresses.map(|it| it.ip().to_canonical()));
+            }
+        }
     }
 
     pub fn overlaps(&self, other: &Machine) -> bool {

@@ -1,4 +1,4 @@
-//! Parses and applies `RUST_LOG`. It lists levels by module, optionally followed by a slash and a
+//! Parses and applies a log filter, as in `RUST_LOG`. It lists levels by module, optionally followed by a slash and a
 //! regular expression for the message, as in `info,tcpffee::session=info/port=5280`.
 //!
 //! `env_filter` parses the levels. Its support for regular expressions needs the large `regex`
@@ -7,6 +7,8 @@
 
 use log::{LevelFilter, Metadata, Record};
 use regex_lite::Regex;
+
+const MAX_FILTER_BYTES: usize = 4_096;
 
 /// An invalid `RUST_LOG`.
 #[derive(Debug, thiserror::Error)]
@@ -21,14 +23,47 @@ pub struct FilterError {
 
 /// Decides which records are logged.
 #[derive(Debug)]
-pub(super) struct Filter {
+pub(crate) struct Filter {
     /// The text from which this filter was parsed.
     pub spec: String,
     levels: env_filter::Filter,
     text: Option<Regex>,
 }
 
+impl PartialEq for Filter {
+    fn eq(&self, other: &Filter) -> bool {
+        self.spec == other.spec
+    }
+}
+
 impl Filter {
+    /// The warning about a filter without a general level.
+    pub const SILENCES_OTHERS: &str =
+        "all other modules log nothing now, not even errors; put `info,` in front";
+
+    /// Parses a filter more strictly than `RUST_LOG`: a lone word must be a level or start with
+    /// `tcpffee`. Otherwise a mistyped level would be read as a module name and switch the log off.
+    pub fn parse_strictly(spec: &str) -> Result<Filter, String> {
+        if spec.len() > MAX_FILTER_BYTES {
+            return Err(format!(
+                "the filter is longer than {MAX_FILTER_BYTES} bytes"
+            ));
+        }
+        let is_valid = |it: &str| is_level(it) || it.contains('=') || it.starts_with("tcpffee");
+        let wrong = directives(spec).find(|it| !is_valid(it));
+        if let Some(word) = wrong.or(spec.is_empty().then_some(spec)) {
+            return Err(format!(
+                "{word:?} is no level; expected off, error, warn, info, debug or trace"
+            ));
+        }
+        Filter::parse(spec).map_err(|error| error.to_string().replacen("RUST_LOG: ", "", 1))
+    }
+
+    /// Returns whether the filter has a level for the modules that it does not name.
+    pub fn has_general_level(&self) -> bool {
+        directives(&self.spec).any(is_level)
+    }
+
     /// Parses a value of `RUST_LOG`.
     pub fn parse(spec: &str) -> Result<Filter, FilterError> {
         let refused = |reason: String| FilterError {
@@ -69,6 +104,15 @@ impl Filter {
         let has_text = |text: &Regex| text.is_match(&record.args().to_string());
         self.enabled(record.metadata()) && self.text.as_ref().is_none_or(has_text)
     }
+}
+
+fn directives(spec: &str) -> impl Iterator<Item = &str> {
+    let levels = spec.split_once('/').map_or(spec, |(levels, _)| levels);
+    levels.split(',').map(str::trim).filter(|it| !it.is_empty())
+}
+
+fn is_level(word: &str) -> bool {
+    word.parse::<LevelFilter>().is_ok()
 }
 
 #[cfg(test)]

@@ -8,8 +8,8 @@
 //! works again, an extra log line reports how many lines were lost.
 
 mod advice; // the commands that log lines advise
-mod change; // replaces the filter at run time, for the command `tcpffee log`
-mod filter; // parses `RUST_LOG` and decides which records are logged
+mod change; // replaces the filter at run time, for the setting `log` and the command `tcpffee log`
+mod filter; // parses a filter and decides which records are logged
 mod line; // formats one line
 mod panics; // a panic ends the process with a message
 mod queue; // carries lines from the threads that log to the writer thread
@@ -25,15 +25,15 @@ use log::{Log, Metadata, Record};
 
 use crate::util::threads;
 pub(crate) use advice::{Program, set_process_option};
-pub(crate) use change::change_filter;
-use filter::Filter;
-pub use filter::FilterError;
+pub(crate) use change::{change_filter, follow_setting};
+pub(crate) use filter::Filter;
+use filter::FilterError;
 use line::Shape;
 use queue::Queue;
 pub use queue::lines_lost;
 pub use rate_limit::RateLimit;
 
-/// The log filter that applies if `RUST_LOG` is not set. It turns the per-session lines off.
+/// The log filter that applies without `RUST_LOG` and the setting `log`. It turns the per-session lines off.
 pub const DEFAULT_FILTER: &str = "info,tcpffee::session=off";
 
 /// The log filter of `tcpffee demo` if `RUST_LOG` is not set. It turns the per-session lines on.
@@ -48,18 +48,19 @@ const FLUSH_AT_EXIT: Duration = Duration::from_secs(1);
 /// Settings for starting the log.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// The value of `RUST_LOG`. If it is `None` or blank, `default_filter` applies.
+    /// The value of `RUST_LOG`. A blank or invalid value counts as absent.
     pub rust_log: Option<String>,
-    /// The log filter that applies if `rust_log` is absent or invalid.
+    /// The log filter that applies without `rust_log` and the setting `log`.
     pub default_filter: &'static str,
 }
 
-/// Checks a value of `RUST_LOG` without starting a log.
+/// Parses the value of `RUST_LOG`. Returns `None` if the variable is absent or blank.
 ///
 /// # Errors
 /// When the value is not a list of filter directives.
-pub fn check_filter(rust_log: &str) -> Result<(), FilterError> {
-    Filter::parse(rust_log).map(drop)
+pub(crate) fn filter_of_variable(rust_log: Option<&str>) -> Result<Option<Filter>, FilterError> {
+    let spec = rust_log.map(str::trim).filter(|it| !it.is_empty());
+    spec.map(Filter::parse).transpose()
 }
 
 /// A guard that flushes the log when it is dropped. The flush waits for at most one second.
@@ -93,7 +94,7 @@ fn is_journal() -> bool {
 }
 
 /// Starts the process's log. From now on, a panic in any thread ends the process with a message. An
-/// invalid `RUST_LOG` is reported in the first line, and the default filter applies.
+/// invalid `RUST_LOG` is reported in the first line, and ignored.
 ///
 /// # Errors
 /// When the writing thread cannot be started.
@@ -101,7 +102,6 @@ fn is_journal() -> bool {
 /// # Panics
 /// When called twice.
 pub fn start(settings: &Settings) -> io::Result<LogGuard> {
-    let (filter, refused) = choose_filter(settings);
     let shape = Shape {
         colours: wants_colours(),
         journal: is_journal(),
@@ -114,9 +114,12 @@ pub fn start(settings: &Settings) -> io::Result<LogGuard> {
         queue::write_lines(&lines, &lost, StandardError, loss_line);
     })?;
     panics::install(Arc::clone(&queue));
-    log::set_max_level(filter.max_level());
-    let filter = Arc::new(ArcSwap::from_pointee(filter));
-    change::install(&filter);
+    let default = Filter::parse(settings.default_filter).expect("the default filter is valid");
+    let (of_variable, refused) = match filter_of_variable(settings.rust_log.as_deref()) {
+        Ok(filter) => (filter, None),
+        Err(error) => (None, Some(error)),
+    };
+    let filter = change::install(of_variable, default);
     log::set_boxed_logger(Box::new(QueuedLog {
         filter,
         shape,
@@ -124,20 +127,9 @@ pub fn start(settings: &Settings) -> io::Result<LogGuard> {
     }))
     .expect("the log is started once in a process");
     if let Some(refused) = refused {
-        log::warn!("{refused}; using `{}` instead", settings.default_filter);
+        log::warn!("{refused}; the variable is ignored");
     }
     Ok(LogGuard { queue })
-}
-
-fn choose_filter(settings: &Settings) -> (Filter, Option<FilterError>) {
-    let default = || Filter::parse(settings.default_filter).expect("the default filter is valid");
-    match settings.rust_log.as_deref().map(str::trim) {
-        None | Some("") => (default(), None),
-        Some(spec) => match Filter::parse(spec) {
-            Ok(filter) => (filter, None),
-            Err(error) => (default(), Some(error)),
-        },
-    }
 }
 
 fn wants_colours() -> bool {

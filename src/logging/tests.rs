@@ -3,7 +3,7 @@ use std::sync::{Condvar, Mutex};
 use std::thread;
 use std::time::Instant;
 
-use log::{Level, LevelFilter};
+use log::Level;
 
 use super::line::MAX_LINE_BYTES;
 use super::rate_limit::LeftOut;
@@ -168,31 +168,16 @@ fn the_filter_takes_levels_per_module_and_a_pattern() {
 }
 
 #[test]
-fn an_invalid_filter_is_reported_and_the_default_applies() {
-    let error = check_filter("info,tcpffee=loud").unwrap_err().to_string();
-    assert!(
-        error.contains("RUST_LOG: found `info,tcpffee=loud`"),
-        "{error}"
-    );
-    let settings = Settings {
-        rust_log: Some("info,tcpffee=loud".to_owned()),
-        default_filter: DEFAULT_FILTER,
-    };
-    let (filter, refused) = choose_filter(&settings);
-    assert!(refused.is_some());
-    assert_eq!(filter.max_level(), LevelFilter::Info);
+fn an_invalid_variable_is_reported() {
+    let error = filter_of_variable(Some("info,tcpffee=loud")).unwrap_err();
+    let expected = "RUST_LOG: found `info,tcpffee=loud`";
+    assert!(error.to_string().contains(expected), "{error}");
 }
 
 #[test]
-fn a_blank_filter_means_the_default() {
-    for rust_log in [None, Some(String::new()), Some("  ".to_owned())] {
-        let settings = Settings {
-            rust_log,
-            default_filter: DEFAULT_FILTER,
-        };
-        let (filter, refused) = choose_filter(&settings);
-        assert!(refused.is_none());
-        assert_eq!(filter.max_level(), LevelFilter::Info);
+fn a_blank_variable_counts_as_absent() {
+    for rust_log in [None, Some(""), Some("  ")] {
+        assert_eq!(filter_of_variable(rust_log).unwrap(), None);
     }
 }
 

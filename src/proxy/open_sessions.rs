@@ -29,6 +29,8 @@ pub(crate) struct Selection {
     pub services: Option<Vec<ServiceId>>,
     /// Selects sessions by the address of their server, whatever has become of their groups.
     pub machine: Option<Machine>,
+    /// Selects the session that connects to its server from this address and port.
+    pub source: Option<SocketAddr>,
     /// Selects sessions whose key contains exactly these bytes from the client's first message.
     pub message: Option<Vec<u8>>,
     /// Selects sessions of the client with this key that are connected to a group other than the
@@ -62,6 +64,8 @@ pub(crate) struct OpenSession {
     pub group: Option<StickId>,
     /// The server that the session is connected to, or `None` if it is not connected yet.
     pub target: Option<Endpoint>,
+    /// The local address and port of the socket to the server, if it has them.
+    pub source: Option<SocketAddr>,
     pub age: Duration,
     pub idle: Duration,
     /// The number of bytes sent to the target, and the number sent to the client.
@@ -114,6 +118,26 @@ impl View {
             groups: Some(ids),
             ..Selection::default()
         })
+    }
+
+    /// Completes the `machine` of `--host` with the addresses that its name has as a target.
+    ///
+    /// # Errors
+    /// The machine has neither a group nor a session.
+    pub(crate) fn select_machine(&self, mut machine: Machine) -> Result<Machine, String> {
+        let groups = &self.generation().groups;
+        machine.add_addresses_from(groups);
+        let selection = Selection {
+            machine: Some(machine.clone()),
+            ..Selection::default()
+        };
+        let count = || self.count_sessions(&selection, false);
+        if groups.at(&machine).next().is_none() && count().map_err(|it| it.to_string())? == 0 {
+            let why = "no group has a target at that host, and no connection leads there; \
+                       `tcpffee status --all` lists the groups";
+            return Err(why.to_owned());
+        }
+        Ok(machine)
     }
 
     /// Returns the name of a configured or removed group, or `None` if the name is forgotten.

@@ -17,7 +17,7 @@ use crate::util::counted;
 impl Supervisor {
     pub(super) fn close_connections(&self, filter: &ConnectionsFilter) -> Result<Report, String> {
         if *filter == ConnectionsFilter::default() {
-            return Err("name the connections by --ip or --group".to_owned());
+            return Err("name the connections by --ip, --group, --host or --source".to_owned());
         }
         let selection = filter.selection(&self.proxy.view())?;
         let closed = self.proxy.view().count_sessions(&selection, true);

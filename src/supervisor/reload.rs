@@ -206,6 +206,7 @@ impl Supervisor {
         // `peer_secret_file` may have changed.
         let new = &self.proxy.generation().config;
         self.mode.apply_config(new);
+        crate::logging::follow_setting(new.log.as_ref());
         self.names.retain(&host_names(new));
         if let Err(error) = self.groups.await_saved() {
             renumbering

@@ -241,6 +241,11 @@ fn connections_that_cannot_move_are_named_and_those_in_the_backlog_move() {
     }
     assert_eq!(client::drain(&to_unix).1, StreamEnd::Reset);
     client::exchange(&elsewhere, b"still here").unwrap();
+    let source = moving.server.peer_addr().unwrap().to_string();
+    let by_source = ["connections", "--source", &source];
+    let listed = scene.cluster.node(2).subcommand(&by_source).text;
+    let client = moving.client.local_addr().unwrap().to_string();
+    assert!(listed.contains(&client), "{listed}");
     send_and_end(&moving.client, &moving.server);
     client::read_line(&in_backlog).unwrap();
     assert_eq!(client::read_line(&in_backlog).unwrap(), "early");

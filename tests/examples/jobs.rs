@@ -1,4 +1,4 @@
-//! The everyday jobs of docs/OPERATING.md. `server_jobs.rs` and `node_jobs.rs` run the longer ones.
+//! The everyday jobs of docs/OPERATING.md. The other `*_jobs.rs` run the longer ones.
 
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 
@@ -32,7 +32,12 @@ pub fn job<const N: usize>(title: &str) -> [String; N] {
 
 #[test]
 fn every_job_with_an_example_has_a_test() {
-    let files = ["jobs.rs", "server_jobs.rs", "node_jobs.rs"];
+    let files = [
+        "jobs.rs",
+        "client_jobs.rs",
+        "server_jobs.rs",
+        "node_jobs.rs",
+    ];
     let tests = files
         .map(|name| read(&format!("tests/examples/{name}")))
         .concat();
@@ -63,24 +68,23 @@ pub struct Site {
 
 impl Site {
     pub fn start(file: &str) -> Site {
-        let machine = Machine::new();
+        let site = Site::launch(Machine::new(), file);
+        site.await_healthy();
+        site
+    }
+
+    /// Starts the servers, and tcpffee as its unit does. Does not wait for tcpffee.
+    pub fn launch(machine: Machine, file: &str) -> Site {
         let server = |(name, last)| machine.server(name, loopback(last), PORTS);
         let servers = Vec::from_iter(NAMES.into_iter().zip(11..).map(server));
         machine.configure(file);
         machine.stand_in("journalctl", "cat /run/log");
-        let site = Site { machine, servers };
-        site.run(": >/etc/default/tcpffee");
-        site.start_unit();
-        site
+        machine.background(&["sh", "-c", "exec tcpffee run 2>>/run/log"]);
+        Site { machine, servers }
     }
 
-    /// Starts tcpffee with the unit's environment.
-    fn start_unit(&self) {
-        let unit = "set -a; . /etc/default/tcpffee; exec tcpffee run 2>>/run/log";
-        self.machine.background(&["sh", "-c", unit]);
-        eventually("the service answers", || {
-            self.machine.shell("tcpffee status").is_success
-        });
+    pub fn await_healthy(&self) {
+        super::pair::await_healthy(&self.machine);
     }
 
     /// Runs commands that must succeed, and returns their output.
@@ -202,7 +206,7 @@ fn a_second_service_needs_no_expiration_at_the_top_level() {
 #[test]
 #[ignore = "needs root"]
 fn a_blocked_client_loses_its_connections_and_gets_no_new_ones() {
-    let [deny, commands] = job("Block a client now");
+    let [deny, commands, _, _] = job("Block a client now");
     let site = Site::start(&example_file());
     let host = site.machine.host();
     let [blocked, other] = [5, 6].map(|last| site.connect(last).1);
@@ -229,40 +233,4 @@ fn clients_keep_their_servers_on_a_new_machine() {
     for last in [3, 2, 1] {
         assert_eq!(new.server_of(last), before[usize::from(last) - 1]);
     }
-}
-
-#[test]
-#[ignore = "needs root"]
-fn the_log_records_the_server_of_a_client_that_never_moves() {
-    assert!(!log_after_recording("").contains("client=127.0.0.5"));
-}
-
-#[test]
-#[ignore = "needs root"]
-fn recording_the_clients_keeps_an_earlier_log_level() {
-    assert!(log_after_recording("RUST_LOG=info").contains("client=127.0.0.5"));
-}
-
-#[test]
-#[ignore = "needs root"]
-fn recording_the_clients_keeps_an_earlier_text_pattern() {
-    assert!(log_after_recording("RUST_LOG=info/[a-z]").contains("client=127.0.0.5"));
-}
-
-/// Records the clients as printed, with this line in `/etc/default/tcpffee`. Returns the log after
-/// one connection.
-fn log_after_recording(earlier: &str) -> String {
-    let [record] = job("Record which server each client had");
-    let [history] = job("Find a client's history");
-    let site = Site::start(&example_file());
-    let systemctl = "[ \"$*\" = 'restart tcpffee' ] && tcpffee stop";
-    site.machine.stand_in("systemctl", systemctl);
-    site.run(format!("echo {earlier} >/etc/default/tcpffee\n{record}"));
-    site.start_unit();
-    assert_eq!(site.server_of(5), "alder");
-    eventually("the history shows the client's group", || {
-        let text = site.machine.shell(&history).text;
-        text.contains("127.0.0.5 gets group 0 (alder)")
-    });
-    site.run("tcpffee stop || [ $? = 5 ]; cat /run/log")
 }

@@ -5,12 +5,13 @@
 //! differ, and `…` stands for anything. Examples that need another environment are run by the tests
 //! in [`page::ELSEWHERE`].
 
+pub mod client_jobs;
 mod cluster;
 pub mod console;
 mod files;
 mod guides;
 mod haproxy_pair;
-mod jobs;
+pub mod jobs;
 pub(crate) mod links;
 mod manuals;
 mod node_jobs;

@@ -44,6 +44,8 @@ fn each_connection_is_listed_with_its_key_group_times_and_bytes() {
             .unwrap()
     };
     assert!(take("age_seconds") > take("idle_seconds") + 0.9);
+    // `tracing.rs` compares the source with what the server sees.
+    assert!(found.as_object_mut().unwrap().remove("source").is_some());
     let expected = json!({
         "client": tcp.local_addr().unwrap(), "key": ip, "protocol": "tcp", "port": 5280, "service": null,
         "group": 0, "group_name": "a", "target": format!("{}:5280", scene.block.backend(0)),

@@ -13,6 +13,7 @@ mod moves;
 mod orders;
 mod rebalance;
 mod rebalance_chosen;
+mod tracing;
 mod unless_last;
 
 use std::net::TcpStream;

@@ -7,6 +7,8 @@ use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixListener;
 use std::time::{Duration, Instant};
 
+use crate::examples::client_jobs::list_job;
+use crate::examples::jobs::job;
 use crate::package::machine::{Machine, client_address, proxy};
 use crate::support::wait::eventually;
 use crate::support::{Backend, Transfer, client};
@@ -369,4 +371,35 @@ fn a_check_runs_its_program_in_the_sandbox_without_capabilities() {
     eventually("the program has run", || {
         machine.journal().contains(expected)
     });
+}
+
+#[test]
+#[ignore = "needs the package and a bare Debian"]
+fn the_recipes_for_a_downloaded_list_and_for_the_journal_work_in_the_sandbox() {
+    let machine = Machine::installed();
+    let _servers = machine.servers();
+    machine.copy_programs(&["curl"]);
+    let [install, deny_file] = list_job();
+    let [log, at_a_time] = job("Record which server each client had");
+    let download = |client: u8| {
+        machine.write("/run/list", &format!("{}\n", client_address(client)));
+        machine.ok("umask 077; sh -e /run/job");
+    };
+    machine.ok(&install);
+    download(5);
+    let file = "/etc/tcpffee/tcpffee.toml";
+    machine.write(file, &(deny_file + &log + &machine.read(file)));
+    let served = || [5, 6].map(|client| machine.ask(client, 5280).is_ok());
+    machine.ok("systemctl restart tcpffee");
+    assert_eq!(served(), [false, true]);
+    download(6);
+    assert_eq!(served(), [true, false]);
+
+    let stream = machine.connect(5280);
+    let client = format!("client={} ", stream.local_addr().unwrap());
+    eventually("the journal has only the open connection", || {
+        let open = machine.ok(&at_a_time.replace("yesterday", "tomorrow"));
+        open.lines().count() == 1 && open.starts_with(&client)
+    });
+    assert_eq!(machine.ok(&at_a_time), "");
 }

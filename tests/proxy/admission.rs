@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use crate::support;
 use support::backend::Unresponsive;
+use support::udp::{UdpClient, UdpServer};
 use support::{Backend, Fleet, Proxy, client, eventually, http, netns, parallel};
 
 const PORT: u16 = 5280;
@@ -577,4 +578,59 @@ fn limits_apply_to_the_client_that_a_proxy_header_names() {
     eventually("nobody is counted", || {
         metric(&proxy, "tcpffee_clients_tracked") == 0
     });
+}
+
+#[test]
+fn an_unlimited_client_escapes_only_the_two_limits_for_each_client() {
+    let fleet = Fleet::new(1);
+    let (to, [vpn, denied, other]) = (
+        fleet.listener(5280),
+        [0, 1, 2].map(|it| fleet.block.client(it)),
+    );
+    let _udp_server = UdpServer::start("0", fleet.block.backend(0), &[5280]);
+    let base = fleet.settings.clone().udp_ports(&[5280]);
+    let base = base.set("deny", denied.to_string()).set(
+        "unlimited_clients",
+        vec![vpn.to_string(), denied.to_string()],
+    );
+    for (key, limit) in [
+        ("max_connections_per_client", toml::Value::from(1)),
+        ("max_new_connections_per_second_per_client", 0.001.into()),
+    ] {
+        let proxy = Proxy::start(&base.clone().set(key, limit));
+        let _open = [vpn, vpn, vpn, other].map(|it| client::greet(it, to).unwrap());
+        let sessions = [(); 3].map(|()| UdpClient::new(vpn, to));
+        sessions.iter().for_each(|it| assert_eq!(it.ask(), "0"));
+        assert_eq!(
+            proxy
+                .subcommand(&["connections", "--json"])
+                .text
+                .lines()
+                .count(),
+            7
+        );
+        client::expect_reset(denied, to);
+        client::expect_reset(other, to);
+        let is_refused = |ip: IpAddr| {
+            let explained = proxy.subcommand(&["explain", &ip.to_string()]);
+            explained.text.contains(&format!("reached {key} ="))
+        };
+        assert_eq!([vpn, other].map(is_refused), [false, true]);
+    }
+}
+
+#[test]
+fn a_file_of_allowed_clients_adds_to_allow_and_is_read_again_at_an_upgrade() {
+    let (fleet, list) = (Fleet::new(1), tempfile::NamedTempFile::new().unwrap());
+    let clients = [0, 1, 2].map(|it| fleet.block.client(it));
+    std::fs::write(&list, clients[1].to_string()).unwrap();
+    let settings = fleet.settings.clone().set("allow", clients[0].to_string());
+    let mut proxy = Proxy::start(&settings.set("allow_file", list.path().to_str().unwrap()));
+    let served = || clients.map(|it| client::ask(it, fleet.listener(5280)).is_ok());
+    assert_eq!(served(), [true, true, false]);
+    let shown = format!("and {} (1 network)", list.path().display());
+    crate::operators::expect(&proxy.subcommand(&["check"]), 0, &[&shown]);
+    std::fs::write(&list, clients[2].to_string()).unwrap();
+    proxy.upgrade();
+    assert_eq!(served(), [true, false, true]);
 }

@@ -30,6 +30,8 @@ pub struct Balancer {
     pub name: BalancerName,
     program: PathBuf,
     workers: u16,
+    /// Whether it logs each connection.
+    logs: bool,
     nginx_stream_module: PathBuf,
 }
 
@@ -68,6 +70,7 @@ impl Balancer {
             name,
             program,
             workers: options.workers,
+            logs: options.log,
             nginx_stream_module: options.nginx_stream_module.clone(),
         })
     }
@@ -108,14 +111,16 @@ impl Balancer {
     ) -> anyhow::Result<Command> {
         let path = dir.join("config");
         let mut command = Command::new(&self.program);
+        let if_logs = |lines| if self.logs { lines } else { "" };
         let text = match self.name {
             BalancerName::Tcpffee | BalancerName::Other => {
                 run_in(&mut command, dir, &path);
-                config::tcpffee(addresses, self.workers, traffic)
+                if_logs(config::TCPFFEE_LOG).to_owned()
+                    + &config::tcpffee(addresses, self.workers, traffic)
             }
             BalancerName::Haproxy => {
                 command.arg("-db").arg("-f").arg(&path);
-                config::haproxy(addresses, self.workers)
+                config::haproxy(addresses, self.workers) + if_logs(config::HAPROXY_LOG)
             }
             BalancerName::Nginx => {
                 command.arg("-p").arg(dir).arg("-c").arg(&path);
@@ -125,6 +130,7 @@ impl Balancer {
                     dir,
                     &self.nginx_stream_module,
                     traffic,
+                    self.logs,
                 )
             }
             BalancerName::Bare => {

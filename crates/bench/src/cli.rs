@@ -54,6 +54,9 @@ pub struct CompareOptions {
         default_value = "tcpffee,haproxy,nginx"
     )]
     pub balancers: Vec<BalancerName>,
+    /// Let each balancer write a line for each connection into a file.
+    #[arg(long)]
+    pub log: bool,
     /// The tcpffee program to measure.
     #[arg(long, default_value = "target/release/tcpffee")]
     pub tcpffee: PathBuf,

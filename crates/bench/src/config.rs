@@ -16,6 +16,14 @@ const PIPES: u32 = 256;
 /// How long every balancer remembers a client, in seconds.
 pub const STICK_SECONDS: u32 = 1800;
 
+/// The first line of a file with which tcpffee logs each connection.
+pub const TCPFFEE_LOG: &str = "log = \"info\"\n";
+/// The last lines of a file with which HAProxy logs each connection.
+pub const HAPROXY_LOG: &str = "    log stdout format raw daemon\n    option tcplog\n";
+/// The fields of nginx's line for each connection.
+const NGINX_LOG_FORMAT: &str = "$time_iso8601 $remote_addr:$remote_port $server_port $upstream_addr \
+    $bytes_received $bytes_sent $upstream_connect_time $session_time $status";
+
 /// tcpffee with its default balance, and statistics at another port.
 pub fn tcpffee(addresses: &Addresses, workers: u16, traffic: Traffic) -> String {
     let (first, last) = addresses.ports();
@@ -101,6 +109,7 @@ pub fn nginx(
     dir: &Path,
     stream_module: &Path,
     traffic: Traffic,
+    logs: bool,
 ) -> String {
     let mut text = String::new();
     if stream_module.exists() {
@@ -111,6 +120,11 @@ pub fn nginx(
         text.push_str("user root;\n");
     }
     let dir = dir.display();
+    let access_log = if logs {
+        format!("{dir}/access.log line")
+    } else {
+        "off".to_owned()
+    };
     write!(
         text,
         "daemon off;\n\
@@ -123,7 +137,8 @@ pub fn nginx(
          \x20   worker_connections {DESCRIPTORS};\n\
          }}\n\
          stream {{\n\
-         \x20   access_log off;\n\
+         \x20   log_format line '{NGINX_LOG_FORMAT}';\n\
+         \x20   access_log {access_log};\n\
          \x20   proxy_connect_timeout 5s;\n\
          \x20   proxy_timeout 1h;\n\
          \x20   proxy_half_close on;\n"
@@ -173,7 +188,7 @@ mod tests {
             (Traffic::Queries(Responses::Unknown), (true, false)),
             (Traffic::Queries(Responses::One), (true, true)),
         ] {
-            let nginx = nginx(&addresses, 1, Path::new("."), Path::new(""), traffic);
+            let nginx = nginx(&addresses, 1, Path::new("."), Path::new(""), traffic, false);
             let tcpffee = tcpffee(&addresses, 1, traffic);
             let found = (
                 nginx.contains("proxy_responses 1;"),

@@ -90,12 +90,12 @@ impl View {
         let client =
             ClientIp::new(ip, self.generation().config.key_ipv6_prefix).in_service(service.id);
         if let Some(max) = service
-            .max_connections_per_client
+            .connection_limit_of(ip)
             .filter(|&it| shared.clients.count(client) >= it)
         {
             return Some((End::ClientConnections, max.to_string()));
         }
-        let rate = service.max_new_connections_per_second_per_client?;
+        let rate = service.rate_limit_of(ip)?;
         (!shared
             .client_rates
             .has_token(client, rate, shared.clock.now()))

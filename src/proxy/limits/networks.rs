@@ -1,4 +1,4 @@
-//! Matches clients against a service's `allow` and `deny`.
+//! Matches clients against a service's `allow` and `deny`, with their files.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -6,33 +6,31 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 
+use crate::config::access::AccessList;
+use crate::config::networks::NetworkList;
 pub use crate::config::networks::Networks;
-use crate::config::networks::{Listed, NetworkList};
 use crate::config::{ProcessSettings, ServiceId, ServiceSettings};
 
 /// A service's `allow` and `deny` lists. A client is accepted if it is not in `deny`, and `allow`
 /// is empty or contains the client.
 #[derive(Debug)]
 pub struct Access {
-    allow: Arc<Listed>,
-    deny: Arc<Listed>,
+    allow: AccessList,
+    deny: AccessList,
 }
 
 impl Access {
     pub(crate) fn of(service: &ServiceSettings) -> Access {
         Access {
-            allow: service.allow.get(),
-            deny: service.deny.get(),
+            allow: service.allowed(),
+            deny: service.denied(),
         }
     }
 
     /// Returns whether `allow` and `deny` accept a client with this address.
     pub fn admits(&self, ip: IpAddr) -> bool {
-        !self.denies(ip) && (self.allow.networks.is_empty() || self.allow.sorted.contains(ip))
-    }
-
-    fn denies(&self, ip: IpAddr) -> bool {
-        self.deny.sorted.contains(ip)
+        self.deny.key_with(ip).is_none()
+            && (self.allow.is_empty() || self.allow.key_with(ip).is_some())
     }
 }
 
@@ -56,22 +54,22 @@ impl AccessLists {
     pub fn admits(&self, service: &ServiceSettings, ip: IpAddr) -> bool {
         match self.0.load().get(&service.id) {
             Some(access) => access.admits(ip),
-            None => service.allow.is_empty() && service.deny.is_empty(),
+            None => service.access_lists().all(NetworkList::is_empty),
         }
     }
 
-    /// Returns whether the address is in the service's `deny`. Unlike `allow`, this list also applies
-    /// to load balancers that send a PROXY protocol header.
-    pub fn denies(&self, service: &ServiceSettings, ip: IpAddr) -> bool {
+    /// Returns the key `deny` or `deny_file`, if that setting has the address. Unlike `allow`, these
+    /// lists also apply to load balancers that send a PROXY protocol header.
+    pub fn denying_key(&self, service: &ServiceSettings, ip: IpAddr) -> Option<&'static str> {
         match self.0.load().get(&service.id) {
-            Some(access) => access.denies(ip),
-            None => !service.deny.is_empty(),
+            Some(access) => access.deny.key_with(ip),
+            None => (!service.deny.is_empty() || service.deny_file.is_some()).then_some("deny"),
         }
     }
 }
 
 fn lists_of(config: &ProcessSettings) -> impl Iterator<Item = &NetworkList> {
-    config.services.iter().flat_map(|it| [&it.allow, &it.deny])
+    config.services.iter().flat_map(|it| it.access_lists())
 }
 
 #[cfg(test)]
@@ -85,10 +83,9 @@ mod tests {
     }
 
     fn admitted(allow: &[&str], deny: &[&str], clients: &[&str]) -> Vec<bool> {
-        let access = Access {
-            allow: NetworkList::from(networks(allow)).get(),
-            deny: NetworkList::from(networks(deny)).get(),
-        };
+        let lists = format!("allow = {allow:?}\ndeny = {deny:?}");
+        let text = format!("ports = 1\nexpiration = 9\nservers = '192.0.2.1'\n{lists}");
+        let access = Access::of(valid(&text).top_level());
         let clients = clients.iter().map(|ip| ip.parse().expect("an address"));
         clients.map(|ip| access.admits(ip)).collect()
     }

@@ -24,8 +24,9 @@ impl<T: Transport> Session<T> {
         if !self.is_allowed(cx) {
             return Err(self.refuse_address(cx));
         }
-        let rate = service.config.max_new_connections_per_second_per_client;
-        if let Some(max) = service.config.max_connections_per_client {
+        let ip = self.client_address.ip();
+        let rate = service.config.rate_limit_of(ip);
+        if let Some(max) = service.config.connection_limit_of(ip) {
             let client = self.limited_client();
             if !cx.shared.clients.enter(client, max) {
                 return Err(self.refuse(cx, End::ClientConnections));
@@ -61,23 +62,18 @@ impl<T: Transport> Session<T> {
 
     pub(super) fn refuse_address(&self, cx: &Context) -> End {
         let ip = self.client_address.ip();
-        let why = if cx.shared.access.denies(self.config(), ip) {
-            " (it is in deny)"
-        } else {
-            " (it is not in allow)"
-        };
-        self.refuse_with(cx, End::Denied, &why)
+        match cx.shared.access.denying_key(self.config(), ip) {
+            Some(key) => self.refuse_with(cx, End::Denied, &format_args!(" (it is in {key})")),
+            None => self.refuse_with(cx, End::Denied, &" (it is not in allow)"),
+        }
     }
 
-    /// Counts an admitted session towards `max_connections_per_client`, if that limit is set and
+    /// Counts an admitted session towards `max_connections_per_client`, if that limit applies and
     /// the session is not counted yet.
     pub(super) fn count_client(&mut self, cx: &Context) {
-        let is_limited = self
-            .service_in_force(cx)
-            .config
-            .max_connections_per_client
-            .is_some();
-        if is_limited && !self.is_counted {
+        let config = &self.service_in_force(cx).config;
+        let limit = config.connection_limit_of(self.client_address.ip());
+        if limit.is_some() && !self.is_counted {
             let client = self.limited_client();
             cx.shared.clients.count_existing(client);
             self.is_counted = true;

@@ -1,6 +1,7 @@
 //! The close step, which releases, counts and logs a session that ends for any reason.
 
-use std::fmt::{self, Display};
+use std::fmt::Display;
+use std::net::SocketAddr;
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::{Session, Transport};
@@ -47,6 +48,7 @@ impl<T: Transport> Session<T> {
     /// only afterwards, because a client may reconnect as soon as its socket closes.
     pub(super) fn close(&mut self, cx: &mut Context, end: End) {
         let end = T::final_end(self, end);
+        let source = self.logged_source(); // the release may give a UDP socket away
         T::release(self, cx, end);
         self.uncount_client(cx);
         self.release_slot(cx);
@@ -57,19 +59,26 @@ impl<T: Transport> Session<T> {
         if self.assignment.is_some() && connected.is_some() {
             self.count_connected(cx, -1);
         }
-        self.report_end(cx, end, connected);
+        self.report_end(cx, end, connected, source);
     }
 
     /// Counts and logs the end of the session, and records it if it is a failure. `connected` is
-    /// the time at which the target was connected, if it was.
-    pub(super) fn report_end(&self, cx: &Context, end: End, connected: Option<Millis>) {
+    /// the time at which the target was connected, if it was. `source` is the result of
+    /// [`Session::logged_source`].
+    pub(super) fn report_end(
+        &self,
+        cx: &Context,
+        end: End,
+        connected: Option<Millis>,
+        source: Option<SocketAddr>,
+    ) {
         self.count_end(cx, end, connected.is_some());
         if !self.is_refused.get()
             && let Some(cause) = self.failure_cause(cx, end)
         {
             self.note_failure(cx, end, cause);
         }
-        self.log(end, connected, cx.now);
+        self.log_end(end, connected, source, cx.now);
     }
 
     /// Releases the session's reference to its stick, which then expires as usual. The session keeps
@@ -106,53 +115,6 @@ impl<T: Transport> Session<T> {
         if was_connected {
             let took = cx.now.since(self.accepted);
             cell.session_time.note(SESSION_BOUNDS_US, took);
-        }
-    }
-
-    fn log(&self, end: End, connected: Option<Millis>, now: Millis) {
-        const TARGET: &str = "tcpffee::session";
-        if !log::log_enabled!(target: TARGET, log::Level::Info) {
-            return;
-        }
-        let (key, (sent, received)) = (self.key(), self.transport.bytes());
-        let service = self
-            .config()
-            .name
-            .as_ref()
-            .map(|name| format!(" service={name}"));
-        let group = self.group().map(|id| {
-            let groups = &self.view.groups;
-            let group = groups.by_stick_id(id);
-            group.map_or_else(
-                || groups.number_for(id).to_string(),
-                |it| it.settings.handle(),
-            )
-        });
-        let connect_ms = connected.map(|at| at.since(self.accepted).as_millis());
-        log::info!(
-            target: TARGET,
-            "client={} key={key} port={} group={} target={} in={sent} out={received} \
-             queued_ms={} connect_ms={} duration_ms={} end={end}{}{}",
-            self.client_address,
-            self.port,
-            OrDash(group),
-            OrDash(self.endpoint()),
-            self.queued_ms,
-            OrDash(connect_ms),
-            now.since(self.accepted).as_millis(),
-            if T::IS_UDP { " protocol=udp" } else { "" },
-            service.unwrap_or_default(),
-        );
-    }
-}
-
-struct OrDash<T>(Option<T>);
-
-impl<T: Display> Display for OrDash<T> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match &self.0 {
-            Some(value) => value.fmt(f),
-            None => f.write_str("-"),
         }
     }
 }

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 
 use super::failure::MIN_WAIT;
 use super::{Session, Transport};
+use crate::config::canonical;
 use crate::groups::{Machine, StickId};
 use crate::net::address::Endpoint;
 use crate::proxy::lasting::{Ends, Record};
@@ -19,6 +20,11 @@ impl<T: Transport> Session<T> {
             T::connected(self).is_some() && self.is_of(cx, key.as_ref()) && group != Some(*except)
         };
         let has_server = |machine: &Machine| self.endpoint().is_some_and(|it| machine.has(it));
+        // Leave out an IPv6 address's interface, which a server's log does not have.
+        let has_source = |wanted: SocketAddr| {
+            let source = self.source();
+            source.is_some_and(|it| (it.ip(), it.port()) == (wanted.ip(), wanted.port()))
+        };
         let has_message =
             |it| self.key().parts().message == Some(&self.config().message_in_key(it));
         selection
@@ -33,6 +39,7 @@ impl<T: Transport> Session<T> {
                 .as_ref()
                 .is_none_or(|it| it.contains(&self.config().id))
             && selection.machine.as_ref().is_none_or(has_server)
+            && selection.source.is_none_or(has_source)
             && selection.message.as_deref().is_none_or(has_message)
             && selection.elsewhere.as_ref().is_none_or(is_elsewhere)
     }
@@ -41,6 +48,12 @@ impl<T: Transport> Session<T> {
     /// group was removed before an upgrade.
     pub(super) fn assigned_id(&self) -> Option<StickId> {
         self.assignment.map(|it| it.group)
+    }
+
+    /// Returns the local address and port of the socket to the server, which the server sees as its
+    /// client. Takes a system call.
+    pub(super) fn source(&self) -> Option<SocketAddr> {
+        self.target.as_ref()?.local_address().map(canonical)
     }
 
     fn is_of(&self, cx: &Context, key: KeyRef<'_>) -> bool {
@@ -94,6 +107,7 @@ impl<T: Transport> Session<T> {
             service: self.config().name.clone(),
             group: self.assigned_id(),
             target: T::connected(self).and(self.endpoint().cloned()),
+            source: self.source(),
             age: cx.now.since(self.accepted),
             idle: cx
                 .now

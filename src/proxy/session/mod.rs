@@ -19,6 +19,7 @@ mod failure; // decides whether an ended session is recorded as a failure
 mod guard; // decides whether a connected session may keep relaying
 mod key; // builds the key that identifies the client
 pub(super) mod latest_calls; // remembers each client's latest SIP call, to route its media
+mod log_lines; // the lines of `tcpffee::session`
 mod route;
 mod slots;
 

@@ -207,11 +207,15 @@ impl HandedSession {
 }
 
 impl AnySession {
-    /// Counts a session evacuated from another machine as a new connection of its port and group.
+    /// Counts a session evacuated from another machine as a new connection of its port and group,
+    /// and logs it like one.
     pub fn count_arrival(&self) {
         either!(self, it => {
             it.port_cell.accepted.add(1);
             it.group_cell.iter().for_each(|cell| cell.connections.add(1));
+            if let Some(connected) = Transport::connected(it) {
+                it.log_connect(connected);
+            }
         })
     }
 }

@@ -10,7 +10,7 @@
 //! All services share the first three limits. `proxy::shares` chooses the service that loses a
 //! session, and this module chooses the session.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -97,10 +97,10 @@ pub(super) fn make_room(
 
 /// Returns whether one more session of this client would be admitted without evicting a session
 /// that is still in use.
-pub(super) fn has_room(cx: &mut Context, client: ClientIp, service: &Service) -> bool {
+pub(super) fn has_room(cx: &mut Context, ip: IpAddr, service: &Service) -> bool {
     let max_open = max_sessions(cx).min(max_ports(cx, service));
     let (shared, config) = (&cx.shared, &service.config);
-    let client = client.in_service(config.id);
+    let client = ClientIp::new(ip, cx.generation.config.key_ipv6_prefix).in_service(config.id);
     shared.is_accepting.load(Ordering::Relaxed)
         && shared.udp.unanswered() < max_unanswered(cx)
         // Count the sessions that have had only one exchange as free room, because they are
@@ -108,8 +108,8 @@ pub(super) fn has_room(cx: &mut Context, client: ClientIp, service: &Service) ->
         && shared.udp.open() < max_open + shared.udp.finished()
         && shared.connections.open() < shared.connections.max() + shared.udp.finished()
         && service.reached_limit().is_none()
-        && config.max_connections_per_client.is_none_or(|max| shared.clients.count(client) < max)
-        && config.max_new_connections_per_second_per_client.is_none_or(|rate| shared.client_rates.has_token(client, rate, cx.now))
+        && config.connection_limit_of(ip).is_none_or(|max| shared.clients.count(client) < max)
+        && config.rate_limit_of(ip).is_none_or(|rate| shared.client_rates.has_token(client, rate, cx.now))
 }
 
 fn max_unanswered(cx: &Context) -> usize {
@@ -144,7 +144,7 @@ fn make_room_for_client(
     client: SocketAddr,
     (service, port): (&ServiceSettings, u16),
 ) {
-    let Some(max) = service.max_connections_per_client else {
+    let Some(max) = service.connection_limit_of(client.ip()) else {
         return;
     };
     let client =

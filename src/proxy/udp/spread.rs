@@ -216,14 +216,15 @@ impl<'a> Batch<'a> {
         is_retry: bool,
         candidates: &[Candidate<'_>],
     ) -> Way {
-        let client = self.client(sender);
         let (id, connects) = match self.session_to(sender, group.stick_id) {
             Some((id, session)) if session.is_sending() => (id, is_retry),
             Some(_) => return Way::Blocked,
             None if !group.counters.slots.has_room() => return Way::Blocked,
             None => match self.spare(sender, candidates) {
                 Some((false, id)) => (id, true),
-                _ if has_room(self.cx, client, &self.view.service) => return Way::NewSession,
+                _ if has_room(self.cx, sender.0.ip(), &self.view.service) => {
+                    return Way::NewSession;
+                }
                 Some((true, id)) => (id, true),
                 None => return Way::Blocked,
             },

@@ -98,6 +98,10 @@ pub struct Connection {
     pub group_name: Option<String>,
     /// The server's address; null until the connection to the server is established.
     pub target: Option<String>,
+    /// The address and port that the server sees as its client; null without a socket to the
+    /// server, and for a Unix socket.
+    #[cfg_attr(test, schema(example = "10.0.0.1:33258"))]
+    pub source: Option<String>,
     /// Seconds since the connection began.
     pub age_seconds: f64,
     /// Seconds since data was last relayed in either direction.
@@ -141,6 +145,7 @@ pub(super) fn shown(session: OpenSession, proxy: &View) -> Connection {
         group: session.group.map(|id| groups.number_for(id).0),
         group_name,
         target: session.target.map(|it| it.to_string()),
+        source: session.source.map(|it| it.to_string()),
         age_seconds: seconds(session.age),
         idle_seconds: seconds(session.idle),
         bytes_in: session.bytes.0,

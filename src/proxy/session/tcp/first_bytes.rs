@@ -37,7 +37,7 @@ impl Session<Tcp> {
     /// a client.
     pub(super) fn expect_proxy_header(&mut self, cx: &mut Context) -> Step {
         let ip = self.client_address.ip();
-        if cx.shared.access.denies(self.config(), ip) {
+        if cx.shared.access.denying_key(self.config(), ip).is_some() {
             return Err(self.refuse_address(cx));
         }
         let deadline = cx.now

@@ -404,6 +404,7 @@ impl Transport for Tcp {
             has_keepalive: session.target.as_ref().is_some_and(|target| target.is_unix),
         }));
         session.end_attempt();
+        session.log_connect(cx.now);
         let proxied = session.proxied.take();
         if let Some(version) = upstream.header() {
             session.send_proxy_header(cx, version, proxied)?;

@@ -39,6 +39,7 @@ impl Session<Udp> {
             .as_ref()
             .is_some_and(|it| it.watched == Watch::Nothing)
         {
+            self.log_connect(cx.now);
             self.begin_with_server(cx, upstream)?;
             if !self.restore_exchange(cx)? {
                 return Ok(());

@@ -231,7 +231,7 @@ impl Session<Udp> {
             self.take_key_of_datagram(cx, &part, first.bytes);
         }
         let (service, client) = (&self.view.service, self.limited_client());
-        let max = service.config.max_connections_per_client;
+        let max = service.config.connection_limit_of(self.client_address.ip());
         if max.is_some_and(|max| cx.shared.clients.count(client) >= max)
             && self.is_allowed(cx)
             && ask_other_workers(cx, Need::OfClient(client, self.port))

@@ -74,9 +74,11 @@ pub(super) fn about(end: End) -> Option<&'static str> {
         }
         NodeRejected => "`tcpffee status` shows why the cluster does not accept this node",
         Denied => "to let it in, change allow or deny, and reload",
-        ClientConnections => "raise max_connections_per_client; many users may share this address",
+        ClientConnections => {
+            "raise max_connections_per_client; if many users share this address, list it in unlimited_clients"
+        }
         ClientRate => {
-            "raise max_new_connections_per_second_per_client; many users may share this address"
+            "raise max_new_connections_per_second_per_client; if many users share this address, list it in unlimited_clients"
         }
         GroupFull | Evicted => "raise max_connections, or add a server",
         IdleTimeout => "raise idle_timeout, or have the client send keep-alives",

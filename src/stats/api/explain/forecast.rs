@@ -161,13 +161,23 @@ impl Forecaster<'_> {
                 Outcome::Refused,
                 format!("bind_addr has no {family} address{and}"),
             );
-        } else if needs_header && !self.sources.proxy.access().denies(&service.config, ip) {
+        } else if needs_header
+            && self
+                .sources
+                .proxy
+                .access()
+                .denying_key(&service.config, ip)
+                .is_none()
+        {
             forecast.note("accept_proxy_from has this address, so a connection must begin with a PROXY protocol header");
         } else if !self.sources.proxy.access().admits(&service.config, ip) {
-            let deny = service.config.deny.get();
-            let mut entries = deny.networks.iter().copied();
-            let why = match entries.find(|&it| AddressFilter::Network(it).contains(ip)) {
-                Some(entry) => format!("deny has {entry}"),
+            let deny = service.config.denied();
+            let mut entries = deny.networks();
+            let why = match entries.find(|it| AddressFilter::Network(*it.1).contains(ip)) {
+                Some((key, entry)) => format!("{key} has {entry}"),
+                None if service.config.allow_file.is_some() => {
+                    "no entry of allow or allow_file has this address".to_owned()
+                }
                 None => "no entry of allow has this address".to_owned(),
             };
             forecast.warn(Outcome::Refused, End::Denied, why);
