@@ -239,20 +239,26 @@ pub(super) fn checked_port_warnings(old: &Generation, new: &Generation) -> Vec<S
     let mut warnings = Vec::new();
     for service in &new.config.services {
         for protocol in Protocol::ALL {
-            let mut ports = BTreeSet::new();
+            let (mut ports, mut has_only_new_ports) = (BTreeSet::new(), false);
             for group in new.groups.of_service(service.id) {
                 if let Some(before) = old.groups.by_stick_id(group.stick_id) {
-                    ports.extend(newly_checked_ports(
-                        &before.settings,
-                        &group.settings,
-                        protocol,
-                    ));
+                    let added = newly_checked_ports(&before.settings, &group.settings, protocol);
+                    has_only_new_ports |= group.settings.healthchecks.iter().any(|check| {
+                        let tested = checked_ports(&group.settings, check);
+                        check.protocol == protocol && !tested.is_empty() && tested.is_subset(&added)
+                    });
+                    ports.extend(added);
                 }
             }
+            // A check ignores failures at a new port only while it also tests an open port.
+            let effect = match has_only_new_ports {
+                true => "takes out every server that does not listen there",
+                false => "once half of the servers listen there, it takes out the others",
+            };
             if !ports.is_empty() {
                 warnings.push(format!(
-                    "a health check{} has no `port`, so it also tests {}{} {}, and once half of the \
-                     servers listen there, it takes out the others; to prevent that, set `port` in the check",
+                    "a health check{} has no `port`, so it also tests {}{} {}, and {effect}; to \
+                     prevent that, set `port` in the check",
                     service.suffix(),
                     protocol.label(),
                     if ports.len() == 1 { "port" } else { "ports" },

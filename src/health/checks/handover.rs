@@ -79,6 +79,13 @@ impl Checks {
                 }
             }
         }
+        // An edit of a check, or a new name of its service, closes no port.
+        let of_former_checks = checks.into_values().flat_map(|it| it.targets);
+        let of_former_checks = HashMap::<_, _>::from_iter(of_former_checks);
+        open.extend(self.ports_where(|_, target| {
+            let former = of_former_checks.get(&target.to_string());
+            former.is_some_and(|it| !it.is_unopened)
+        }));
         for (name, times) in self.durations.by_protocol() {
             if let Some(before) = handed.durations.get(name) {
                 times.add(before.counts.iter().copied(), before.sum_us);

@@ -52,7 +52,7 @@ impl Checks {
             next.groups.insert(id, group);
         }
         next.positions = next.all_positions();
-        next.find_unopened_ports(&self.open_ports());
+        next.find_unopened_ports(&self.open_ports_in(&next));
         next.update_all();
         next
     }
@@ -171,7 +171,7 @@ impl Checks {
     /// Restores the targets' states from the state file, skipping checks that are no longer
     /// configured. Returns the number of failing targets.
     pub fn restore(&mut self, saved: &[SavedState]) -> usize {
-        let (mut failing, mut open) = (0, HashSet::new());
+        let (mut failing, mut open, mut of_former_checks) = (0, HashSet::new(), HashSet::new());
         let groups = self.groups.values_mut();
         let mut groups: HashMap<StickId, &mut CheckedGroup> =
             groups.map(|group| (group.stick_id, group)).collect();
@@ -179,6 +179,7 @@ impl Checks {
             let group = groups.get_mut(&state.group);
             let mut checks = group.into_iter().flat_map(|group| &mut group.checks);
             let Some(check) = checks.find(|check| check.id == state.check) else {
+                of_former_checks.insert(&state.target);
                 continue;
             };
             let definition = &check.definition;
@@ -199,6 +200,7 @@ impl Checks {
                 check.watch = Watch::PassedBeforeRestart;
             }
         }
+        open.extend(self.ports_where(|_, target| of_former_checks.contains(target)));
         self.find_unopened_ports(&open);
         self.update_all();
         failing

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use super::falls::LastRuns;
 use super::{CheckState, CheckedTarget, Checks, Position, StateChange, Streak, first_results};
-use crate::config::{FallAction, GroupId, PlannedTarget, Protocol, ServiceId};
+use crate::config::{FallAction, GroupId, PlannedTarget, Protocol, ServiceId, TargetAddr};
 use crate::groups::FirstCheck;
 use crate::health::history::CheckResult;
 use crate::health::plan::PlannedCheck;
@@ -75,9 +75,31 @@ impl Checks {
         self.unopened.get(&target.port?)
     }
 
-    pub(super) fn open_ports(&self) -> HashSet<ServicePort> {
-        let ports = self.targets().filter_map(|(.., it)| it.port);
-        ports.filter(|it| !self.unopened.contains_key(it)).collect()
+    /// Returns the ports that are open in `next`, the checks after a reload. A new service may be a
+    /// renamed one, so its ports are open if they lead to the target of an open port.
+    pub(super) fn open_ports_in(&self, next: &Checks) -> HashSet<ServicePort> {
+        let (mut open, mut targets, mut services) =
+            (HashSet::new(), HashSet::new(), HashSet::new());
+        for (.., target) in self.targets() {
+            services.extend(target.port.map(|it| it.service));
+            if let Some(port) = target.port.filter(|it| !self.unopened.contains_key(it)) {
+                open.insert(port);
+                targets.insert((port.protocol, &target.target));
+            }
+        }
+        open.extend(next.ports_where(|port, target| {
+            !services.contains(&port.service) && targets.contains(&(port.protocol, target))
+        }));
+        open
+    }
+
+    /// Returns the ports that have a target for which `is_wanted` is true.
+    pub(super) fn ports_where(
+        &self,
+        is_wanted: impl Fn(ServicePort, &TargetAddr) -> bool,
+    ) -> Vec<ServicePort> {
+        let port = |it: &CheckedTarget| it.port.filter(|&port| is_wanted(port, &it.target));
+        self.targets().filter_map(|(.., it)| port(it)).collect()
     }
 
     /// Determines the ports that are not open and the targets that are ignored, from the ports that are

@@ -139,6 +139,31 @@ fn a_restart_or_an_upgrade_neither_opens_nor_closes_a_port() {
 }
 
 #[test]
+fn an_edit_of_the_check_or_a_new_name_of_the_service_neither_opens_nor_closes_a_port() {
+    let edited = CHECK.replace("rise = 1", "rise = 2");
+    let groups = (1..=3).map(|it| format!("groups.{it}.portmap = '192.0.2.{it}'\n"));
+    let groups = String::from_iter(groups);
+    let renamed = format!("expiration = 9\n[services.web]\nports = [80, 81]\n{groups}{CHECK}");
+    for (before, after) in [("+--", 0), ("++-", 3)] {
+        let mut service = Service::with_added_port(CHECK);
+        service.run(81, before);
+        let plan = Plan::from(&valid(&renamed));
+        let checks = service.checks.for_plan(&plan);
+        let renamed = Service { checks, plan };
+        for next in [
+            service.restarted(&edited),
+            service.upgraded(&edited),
+            renamed,
+        ] {
+            let added = next.checks.targets().map(|(.., it)| it);
+            let added = added.filter(|it| it.target.port() == Some(81));
+            let open = added.filter(|it| next.checks.unopened_port_of(it).is_none());
+            assert_eq!(open.count(), after, "{before}");
+        }
+    }
+}
+
+#[test]
 fn a_node_that_has_run_no_check_learns_no_open_port_from_a_restart_or_an_upgrade() {
     let mut standby = Service::start("80, 81", CHECK);
     standby.run(80, "???");

@@ -14,7 +14,7 @@ use crate::groups::{Group, Status, StickId};
 use crate::net::sys;
 use crate::proxy::End;
 use crate::proxy::decide::failover::Attempt;
-use crate::proxy::decide::flow::{Exchange, Failing, Flow, FlowStep, POLL, TRIAL, is_recent};
+use crate::proxy::decide::flow::{Exchange, Failing, Flow, FlowStep, POLL, is_recent};
 use crate::proxy::session::{Session, Step, Transport};
 use crate::proxy::udp::Tag;
 use crate::proxy::worker::Context;
@@ -110,11 +110,9 @@ impl Session<Udp> {
             || flow.is_movable
             || !flow.is_served
             || has_choice
-            || is_stopping
-            || server.may_lack_header;
-        let tests_header = server.may_lack_header && server.exchange.waits_since().is_some();
+            || is_stopping;
         let mut next = flow.next_look(cx.now);
-        if is_stopping || tests_header || (has_choice && self.claim.is_some()) {
+        if is_stopping || (has_choice && self.claim.is_some()) {
             next = next.min(cx.now + POLL);
         }
         cx.reactor.arm_by(self.id, next);
@@ -136,15 +134,14 @@ impl Session<Udp> {
         if !holds {
             return self.ask_again(cx);
         }
-        let server = &self.transport.server;
-        let has_waited = |since| since + TRIAL <= cx.now;
-        if !keeps {
-            cx.reactor.arm_by(self.id, cx.now + POLL);
-        } else if !server.may_lack_header {
-            self.end_trial(cx, Phase::OneWay);
-        } else if server.exchange.waits_since().is_some_and(has_waited) {
+        if keeps && self.transport.server.may_lack_header {
             self.target = None;
             return self.ask_again(cx);
+        }
+        if keeps {
+            self.end_trial(cx, Phase::OneWay);
+        } else {
+            cx.reactor.arm_by(self.id, cx.now + POLL);
         }
         Ok(())
     }
@@ -226,8 +223,7 @@ impl Session<Udp> {
         if exchange.last_answer().is_none() || self.group() == Some(group) {
             return;
         }
-        let connected = Some(exchange.connected());
-        self.report_end(cx, End::TargetLost, connected, self.logged_source());
+        self.report_end(cx, End::TargetLost, Some(exchange.connected()));
         self.port_cell.accepted.add(1);
         self.accepted = cx.now;
         let client = &mut self.transport;
