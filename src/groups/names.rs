@@ -2,7 +2,8 @@
 //!
 //! 1. the number of a configured group;
 //! 2. a full name (`SERVICE/NAME`, or `NAME` at the top level), of a configured or else a removed group;
-//! 3. a short name, without the service, if only one configured or removed group has it.
+//! 3. a short name, without the service, if only one group has it. Beside a configured group, a
+//!    removed one counts only while it has an order with `--keep`.
 
 use std::collections::HashSet;
 
@@ -36,7 +37,7 @@ impl Groups {
     /// Resolves a name for a command that acts on a server. If a removed group has only moved to
     /// another service, its name still means that server.
     pub(crate) fn resolve_server(&self, wanted: &str) -> Result<Named<'_>, String> {
-        self.resolve_among(wanted, |it| !it.is_renamed)
+        self.resolve_among(wanted, GroupName::keeps_full_name)
     }
 
     /// Resolves `wanted`. A removed group keeps its full name only if `keeps_name` is true for it.
@@ -72,13 +73,13 @@ impl Groups {
     }
 
     /// Returns the configured groups with this short name, and the full names of the removed ones.
-    /// A group that has only moved to another service is no rival of its heir.
     fn with_short_name(&self, wanted: &str) -> (Vec<&Group>, Vec<String>) {
         let is_wanted = |name: &Option<String>| name.as_deref() == Some(wanted);
         let configured = Vec::from_iter(self.iter().filter(|it| is_wanted(&it.settings.name)));
         let mut seen = HashSet::<_>::from_iter(configured.iter().map(|it| it.settings.full_name()));
         let mut removed = self.removed.matching(|it| is_wanted(&it.name));
         removed.retain(|it| seen.insert(it.full()) && !it.is_renamed);
+        removed.retain(|it| configured.is_empty() || it.keeps_short_name());
         (
             configured,
             removed.iter().filter_map(GroupName::full).collect(),

@@ -23,7 +23,10 @@ pub(crate) struct GroupName {
     pub name: Option<String>,
     /// Where the group's targets are. 0.8.0 does not hand this over.
     #[serde(default)]
-    machine: Machine,
+    machine: Option<Machine>,
+    /// Whether the group has left an order with `--keep`.
+    #[serde(skip)]
+    has_order: bool,
     /// Whether a group with the same name in another service has taken over from this group.
     #[serde(default)]
     pub(super) is_renamed: bool,
@@ -34,7 +37,7 @@ impl GroupName {
         let settings = &group.settings;
         GroupName {
             stick_id: group.stick_id,
-            machine: Machine::of([group]),
+            machine: Some(Machine::of([group])),
             ..GroupName::saved(settings.service.name.clone(), settings.name.clone())
         }
     }
@@ -44,9 +47,21 @@ impl GroupName {
             stick_id: NO_ID,
             service,
             name,
-            machine: Machine::default(),
+            machine: Some(Machine::default()),
+            has_order: false,
             is_renamed: false,
         }
+    }
+
+    /// Returns whether the full name of this removed group still means it, in a command that acts on
+    /// a server. 0.8.0 does not tell which groups were only renamed.
+    pub(super) fn keeps_full_name(&self) -> bool {
+        !self.is_renamed && (self.has_order || self.machine.is_some())
+    }
+
+    /// Returns whether this removed group keeps a configured group from using their common short name.
+    pub(super) fn keeps_short_name(&self) -> bool {
+        !self.is_renamed && self.has_order
     }
 
     /// Returns `SERVICE/NAME`, or only the name at the top level.
@@ -69,7 +84,10 @@ impl RemovedGroups {
         let kept = HashSet::<_>::from_iter(names.iter().filter_map(GroupName::full));
         names.retain(|it| it.full().is_some_and(|name| !listed.contains(&name)));
         removed.extend(names);
-        removed.sort_by_cached_key(|it| it.full().is_none_or(|name| !kept.contains(&name)));
+        for group in removed.iter_mut() {
+            group.has_order = group.full().is_some_and(|name| kept.contains(&name));
+        }
+        removed.sort_by_key(|it| !it.has_order);
         removed.truncate(MAX_REMOVED);
     }
 
@@ -132,6 +150,6 @@ impl Groups {
 
     /// Returns the stick ids of the removed groups that had a target on `machine`.
     pub(crate) fn removed_at(&self, machine: &Machine) -> Vec<StickId> {
-        self.removed_ids(|it| it.machine.overlaps(machine))
+        self.removed_ids(|it| it.machine.as_ref().is_some_and(|it| it.overlaps(machine)))
     }
 }

@@ -407,7 +407,7 @@ impl GroupManager {
         mut logged_as: Vec<u64>,
         orders: Option<&mut Orders>,
     ) -> bool {
-        if let Some((link, orders)) = self.cluster.clone().zip(orders) {
+        let has_ended = if let Some((link, orders)) = self.cluster.clone().zip(orders) {
             let saved = self.saved.removed_identities(wanted);
             let mut has_ended = !saved.is_empty();
             for &group in &saved {
@@ -422,7 +422,9 @@ impl GroupManager {
             has_ended
         } else {
             self.saved.end_order_of_removed(wanted)
-        }
+        };
+        self.registry.removed.keep(self.saved.removed_names());
+        has_ended
     }
 
     /// Returns the configuration, including discovered groups, and the group changes that a reload

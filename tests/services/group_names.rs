@@ -66,20 +66,19 @@ fn enable_ends_the_order_of_the_removed_group_and_no_other_also_after_a_restart(
 }
 
 #[test]
-fn a_short_name_works_while_only_one_service_has_ever_had_it() {
+fn a_short_name_works_while_no_other_group_or_kept_order_has_it() {
     let mut scene = Scene::start(&format!("{TOP_LEVEL}{MAIL}"));
     run(&scene, "drain alder", 0, &["mail/alder: Up -> Draining"]);
     let web = MAIL.replace("mail", "web").replace("5281", "5282");
     scene.reload(&format!("{TOP_LEVEL}{MAIL}{web}"));
     let host = format!("--host {}", scene.block.backend(0));
     run(&scene, "drain alder", 1, &["more than one group", &host]);
+    scene.command("drain mail/alder --keep");
     scene.reload(&format!("{TOP_LEVEL}{web}"));
-    run(
-        &scene,
-        "drain alder",
-        1,
-        &["mail/alder (removed)", "use web/alder"],
-    );
+    let refusal = ["mail/alder (removed)", "use web/alder"];
+    run(&scene, "drain alder", 1, &refusal);
+    scene.command("enable mail/alder");
+    run(&scene, "drain alder", 0, &["web/alder: Up -> Draining"]);
 }
 
 #[test]
