@@ -101,6 +101,9 @@ fn only_an_unanswered_session_begins_again_with_a_header(mut site: Site) {
     remembered.send(b"second");
     assert_eq!(remembered.receive(), b"second");
     assert_eq!(server.arrivals().pop().unwrap().0, sources[0]);
+    forgotten.send(ONE_WAY);
+    sleep(Duration::from_secs(1)); // the answer may only be slow
+    assert_eq!(server.arrivals().pop().unwrap().0, sources[1]);
     eventually("the unanswered session gets a header", || {
         forgotten.send(ONE_WAY);
         let has_both = |it: &[u8]| it.starts_with(SIGNATURE) && it.ends_with(ONE_WAY);
@@ -119,7 +122,11 @@ fn a_session_continues_only_from_a_configured_source(mut site: Site) {
     site.start(&udp_file(""));
     let client = site.udp_client(0);
     let source = || {
-        eventually("the client is answered", || client.try_ask().is_some());
+        // An answer alone proves nothing: it may be a late one to an earlier try.
+        let earlier = server.arrivals().len();
+        eventually("the client is answered", || {
+            client.try_ask().is_some() && server.arrivals().len() > earlier
+        });
         server.arrivals().pop().unwrap().0
     };
     let mut restart_with = |sources: &str| {

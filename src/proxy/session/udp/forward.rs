@@ -18,6 +18,7 @@ use crate::proxy::sockets::stream::Watch;
 use crate::proxy::udp::Tag;
 use crate::proxy::upstream::Upstream;
 use crate::proxy::worker::Context;
+use crate::util::clock::Millis;
 
 /// A client is considered gone if answers to it have caused "port unreachable" for this long, and it
 /// has sent nothing meanwhile.
@@ -80,6 +81,10 @@ impl Session<Udp> {
     /// this before [`Session::client_datagrams`]. If it ends the session, the datagrams should
     /// start a new session.
     pub fn expect_datagrams(&mut self, cx: &mut Context, interface: u32) -> Step {
+        if self.transport.server.seems_to_have_forgotten(cx.now) && self.can_send() {
+            self.target = None;
+            self.ask_again(cx)?;
+        }
         let client = &mut self.transport;
         (client.interface, client.client_errors) = (interface, None);
         client.server.exchange.note_datagram(cx.now);
@@ -341,6 +346,16 @@ impl Session<Udp> {
 }
 
 impl Server {
+    /// Returns whether the server has left a continued session without any answer, so that it may
+    /// need the PROXY protocol header again. Ask this only when the client sends again: a new socket
+    /// would lose a slow answer for which the client still waits.
+    fn seems_to_have_forgotten(&self, now: Millis) -> bool {
+        let has_waited = |since| since + TRIAL <= now;
+        self.header == Header::Earlier
+            && self.exchange.last_answer().is_none()
+            && self.exchange.waits_since().is_some_and(has_waited)
+    }
+
     /// Creates the state for a new server socket, with the header and response settings of the
     /// upstream's group.
     pub(super) fn new(exchange: Exchange, upstream: &Upstream<'_>) -> Server {

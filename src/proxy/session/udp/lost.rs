@@ -104,9 +104,8 @@ impl Session<Udp> {
         };
         let server = &mut self.transport.server;
         if server.header == Header::Next {
-            // A server that remembers the session would take a second header for data. But the
-            // server may have restarted too, so only its answer confirms the session.
-            (server.header, server.may_lack_header) = (Header::None, true);
+            // A server that remembers the session would take a second header for data.
+            (server.header, server.may_lack_header) = (Header::Earlier, false);
             return Ok(true);
         }
         if !was_answered {

@@ -112,10 +112,9 @@ struct Server {
     exchange: Exchange,
     phase: Phase,
     header: Header,
-    /// Whether the server may lack the session's only PROXY protocol header: the server was
-    /// refusing other sessions when the header was sent, or the session continues a lost one. If
-    /// a datagram gets no answer, the session starts again with a new socket and header, once any
-    /// refusals have stopped.
+    /// Whether the server may have missed the session's only PROXY protocol header, because the
+    /// server was refusing other sessions when the header was sent. If no answer arrives, the
+    /// session starts again with a new socket and header once the refusals have stopped.
     may_lack_header: bool,
     /// Until this time, a one-way session keeps copies of its sent datagrams, so that refused ones
     /// can go to another server.
@@ -163,6 +162,9 @@ enum Header {
     None,
     Next,
     Every,
+    /// None for now: the session continues a lost one, which has sent the header. But the server
+    /// may have restarted too, so the session starts again if the client gets no answer.
+    Earlier,
 }
 
 impl Datagrams {

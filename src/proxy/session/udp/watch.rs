@@ -223,7 +223,8 @@ impl Session<Udp> {
         if exchange.last_answer().is_none() || self.group() == Some(group) {
             return;
         }
-        self.report_end(cx, End::TargetLost, Some(exchange.connected()));
+        let connected = Some(exchange.connected());
+        self.report_end(cx, End::TargetLost, connected, self.logged_source());
         self.port_cell.accepted.add(1);
         self.accepted = cx.now;
         let client = &mut self.transport;
