@@ -218,11 +218,11 @@ impl Watch<'_> {
                 .chain(neighbours.doubts),
         );
         if !busy.is_empty() {
-            let first = neighbours.connections.keys().next();
+            let has_connections = !neighbours.connections.is_empty();
             return Ok(Progress::Busy(Busy {
                 subject,
                 summary: busy.join("; "),
-                remedy: first.map(|it| close_remedy(&escaped(it))),
+                remedy: has_connections.then(|| close_remedy("--host", &host.to_string())),
                 needs_remedy: false,
             }));
         }
@@ -324,12 +324,12 @@ fn remedy(group: &str, left: &Remaining) -> Option<String> {
              moves the idle ones; `--close` also cuts connections"
         ));
     }
-    (left.connections > 0).then(|| close_remedy(group))
+    (left.connections > 0).then(|| close_remedy("--group", group))
 }
 
-fn close_remedy(group: &str) -> String {
-    let group = shell_word(group);
-    format!("  `tcpffee connections close --group {group}` closes a node's connections")
+fn close_remedy(option: &str, value: &str) -> String {
+    let value = shell_word(value);
+    format!("  `tcpffee connections close {option} {value}` closes a node's connections")
 }
 
 /// Describes the sticks and connections that a draining group still has. Returns `None` if the

@@ -45,7 +45,7 @@ fn a_machine_is_empty_only_when_no_group_has_connections_to_it(mut site: Site) {
 
     let waits_with_host = |site: &Site| {
         let answer = run(site, format!("drain --host {used} --wait --timeout 1"));
-        let remedy = format!("connections close --group licences/{used}");
+        let remedy = format!("connections close --host {used}");
         expect(&answer, 1, &["is not empty", &connection, &remedy]);
         assert!(!answer.text.contains("is empty"), "{}", answer.text);
     };
