@@ -18,9 +18,6 @@ use crate::control::pid_file::{self, Holder};
 use crate::control::{self, Response, ResponseKind, UNKNOWN_COMMAND};
 use crate::util::{joined, shell_word};
 
-/// The advice that is printed if the running process does not recognise a command.
-const RUN_INSTALLED: &str = "restart it, or use `tcpffee upgrade`, to run the installed version";
-
 /// Matches a text in double quotes, or the beginning of an advised command. Captures the subcommand.
 static QUOTED_TEXT_OR_COMMAND: LazyLock<Regex> = LazyLock::new(|| {
     Regex::new(r#""(?:\\.|[^"\\\n])*"|`tcpffee (\w+)"#).expect("the pattern is valid")
@@ -93,10 +90,6 @@ impl RunningProcess {
         on_progress: &mut dyn FnMut(&Response),
     ) -> Result<Response, Failure> {
         let name = command.to_string();
-        let newer_option = match &command {
-            Command::Order(order) => order.newer_option(),
-            _ => None,
-        };
         let outcome = control::client::request(&self.pid_paths, command, on_progress);
         let response = outcome
             .map_err(|error| self.no_answer(&name, error))?
@@ -106,15 +99,9 @@ impl RunningProcess {
         }
         let (mut lines, exit) = (self.lines(&response.text, &response.lines), response.exit);
         if response.text.starts_with(UNKNOWN_COMMAND) {
-            if let Some(option) = newer_option {
-                return Err(Failure::refused([format!(
-                    "nothing has changed, because the running process is an older version without \
-                     `{option}`; {RUN_INSTALLED}"
-                )]));
-            }
-            lines.push(format!(
-                "the running process may be an older version without this command; {RUN_INSTALLED}"
-            ));
+            let advice = "the running process may be an older version without this command; restart it, \
+                          or use `tcpffee upgrade`, to run the installed version";
+            lines.push(advice.to_owned());
         }
         Err(Failure { lines, exit })
     }

@@ -280,20 +280,12 @@ fn refuse_last_server(process: &RunningProcess, groups: &[Ordered]) -> Result<()
     let mut lines = Vec::new();
     for ordered in groups {
         let group = &ordered.name;
-        match ask_remaining(process, ordered)?.is_last_working {
-            Some(true) => lines.push(process.with_options(&format!(
+        if ask_remaining(process, ordered)?.is_last_working {
+            lines.push(process.with_options(&format!(
                 "do not stop the server of group {group}: no group that could take its new clients \
                  is Up; `tcpffee enable {}` brings it back",
                 shell_word(group)
-            ))),
-            Some(false) => {}
-            None => {
-                print(&process.with_options(
-                    "warning: the running process is an older version, which cannot test the other \
-                     groups again; see `tcpffee status` before you stop the server",
-                ));
-                break;
-            }
+            )));
         }
     }
     if lines.is_empty() {

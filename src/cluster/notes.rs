@@ -1,6 +1,6 @@
 //! Sends the other nodes what cannot wait for the Raft log, because the log needs a working disk:
 //! that this node's disk is slow, the orders that the log has not taken yet, and the sticks that
-//! this node uses alone. A healthy cluster sends nothing. Nodes of earlier versions close the link.
+//! this node uses alone. A healthy cluster sends nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

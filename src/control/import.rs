@@ -37,8 +37,7 @@ pub(crate) type CheckedLine = Result<String, String>;
 /// A server of the load balancer (HAProxy) from which sticks are imported.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ForeignServer {
-    /// The name of the server's backend. It is empty if the command is of an older version.
-    #[serde(default)]
+    /// The name of the server's backend.
     pub backend: String,
     pub name: String,
     /// The server's IP address, or `None` for a Unix socket or an unresolved host name.

@@ -322,18 +322,6 @@ impl Order {
         }
     }
 
-    /// Returns the option for which a process of 0.6.0 or older refuses this order, if there is one.
-    pub fn newer_option(&self) -> Option<&'static str> {
-        match self {
-            Order::DrainUnlessLast { .. } => Some("drain --unless-last"),
-            Order::SticksRebalance(RebalanceStep::StartFor { groups, .. }) => Some(match groups {
-                ChosenGroups::Group(_) => "sticks rebalance --group",
-                ChosenGroups::Host { .. } => "sticks rebalance --host",
-            }),
-            _ => None,
-        }
-    }
-
     /// Converts a `ReloadWith` without `--dry-run` into `Reload`, which all versions understand.
     /// Returns other commands unchanged.
     pub fn plain(self) -> Order {

@@ -576,7 +576,7 @@ fn the_protocol_is_the_one_of_released_versions() {
     }
 }
 
-/// A process of 0.6.0 ignores unknown fields in `start`, so the new options must not travel there.
+/// Released processes ignore `group` and `host` in `start`, so these options must not travel there.
 #[test]
 fn only_a_rebalance_of_all_groups_starts_as_in_released_versions() {
     let first_step = |group: Option<&str>| {

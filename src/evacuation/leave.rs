@@ -332,10 +332,8 @@ impl<'a> Leaving<'a> {
                 link.send_with(&FromLeaving::Sessions(some), bytes)
             })?;
         link.send(&FromLeaving::Complete(self.proxy.client_rates()))?;
-        let refused = match link.answer(ANSWER_TIMEOUT)? {
-            FromOther::Accepted => Vec::new(),
-            FromOther::AcceptedExcept(refused) => refused,
-            _ => return Err(out_of_order()),
+        let FromOther::AcceptedExcept(refused) = link.answer(ANSWER_TIMEOUT)? else {
+            return Err(out_of_order());
         };
         if !is_last && refused.len() > TOLERATED_REFUSALS.max(self.departure.moving() / 2) {
             return Err(io::Error::other(format!(

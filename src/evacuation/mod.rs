@@ -119,8 +119,7 @@ struct Offer {
     /// then for UDP.
     listeners: [Vec<SocketAddr>; 2],
     sessions: usize,
-    /// Whether the leaving node's version supports the reply `AcceptedExcept`.
-    #[serde(default)]
+    /// Always true. Without it, a release up to 0.8.0 would not reply with `AcceptedExcept`.
     knows_exceptions: bool,
 }
 
@@ -133,7 +132,6 @@ enum FromOther {
     /// The reply to `StandAside` or `Abort`: the sender has not taken over the connections, and
     /// will not take the virtual IPs.
     Aside,
-    Accepted,
     /// The receiving node has rebuilt all sessions except the listed ones. Each item has a
     /// session's position in the transfer, and the reason why it could not be rebuilt.
     AcceptedExcept(Vec<(usize, String)>),

@@ -209,17 +209,7 @@ impl Evacuation {
             workers: proxy.workers(),
         })?;
         let (arrival, rates) = receive_sessions(link)?;
-        if offer.knows_exceptions {
-            link.send(&FromOther::AcceptedExcept(arrival.refused.clone()))?;
-        } else {
-            if !arrival.refused.is_empty() {
-                log::warn!(
-                    "cannot make the sockets of {}",
-                    counted(arrival.refused.len() as u64, "connection")
-                );
-            }
-            link.send(&FromOther::Accepted)?;
-        }
+        link.send(&FromOther::AcceptedExcept(arrival.refused.clone()))?;
         // Wait for the virtual IP without using the link. If the leaving node dies now, its
         // connections still continue here.
         wait_until(ADDRESS_TIMEOUT, || {

@@ -17,7 +17,6 @@ pub struct HandedGroup {
     stick_id: StickId,
     order: Option<Status>,
     health: (Status, String),
-    #[serde(default)]
     first_check: FirstCheck,
     cluster: (Status, String),
     draining_since: Option<Millis>,
@@ -27,7 +26,6 @@ pub struct HandedGroup {
     /// Always empty. It is sent because 0.7.1 and earlier versions require the field.
     avoided: BTreeMap<String, Vec<IpAddr>>,
     /// For each host name, all of its addresses, beginning with the address in use.
-    #[serde(default)]
     addresses: BTreeMap<String, Vec<IpAddr>>,
 }
 

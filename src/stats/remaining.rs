@@ -28,8 +28,8 @@ pub(crate) struct Remaining {
     /// Whether the group's status is Up, which means that it still gets new clients.
     pub is_up: bool,
     /// Whether the group is out although it passes its checks, and no group that could take its new
-    /// clients is Up. A process of 0.7.0 or older does not send this field.
-    pub is_last_working: Option<bool>,
+    /// clients is Up.
+    pub is_last_working: bool,
     /// The number of sticks that still route clients to the group.
     pub sticks: u64,
     pub connections: u64,
@@ -133,7 +133,7 @@ impl Statistics {
         let mut remaining = Remaining {
             stick_id: id.0,
             is_up: group.is_some_and(|it| it.status() == Status::Up),
-            is_last_working: Some(group.is_some_and(|it| is_last_working(it, &generation.groups))),
+            is_last_working: group.is_some_and(|it| is_last_working(it, &generation.groups)),
             sticks: serving.map_or(0, |it: &Group| it.counters.sticks()),
             ..Remaining::default()
         };

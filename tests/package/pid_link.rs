@@ -1,30 +1,12 @@
 //! The link `/run/tcpffee.pid` to the unit's PID file, and the folder of that file.
 
-use crate::package::deb::{self, Unpacked};
+use crate::package::deb;
 use crate::package::machine::Machine;
 use crate::support::client;
 use crate::support::wait::eventually;
 
 /// Runs tcpffee as root, with the default PID path and its own state.
 const BY_HAND: &str = "env TCPFFEE_PID_PATH=/run/tcpffee.pid tcpffee run --state /root/state";
-
-#[test]
-#[ignore = "needs the package and a bare Debian"]
-fn an_update_adds_the_link_and_needs_no_restart() {
-    let (machine, previous) = (Machine::booted(), Unpacked::new(&deb::package()));
-    previous.version("0.5.0-1");
-    previous.replace("lib/systemd/system/tcpffee.service", "ExecStartPre", "#");
-    previous.replace("usr/lib/tmpfiles.d/tcpffee.conf", "\nL ", "\n# ");
-    let (package, _servers) = (previous.build(), machine.servers());
-    machine.install(&package);
-    let stream = machine.connect(5280);
-    let output = machine.install(&deb::package());
-    assert!(!output.contains("restart"), "{output}");
-    machine.reload_by_signal();
-    client::exchange(&stream, b"no cut").unwrap();
-    machine.install(&package);
-    machine.ok("test ! -L /run/tcpffee.pid");
-}
 
 #[test]
 #[ignore = "needs the package and a bare Debian"]
@@ -125,10 +107,6 @@ fn the_folder_is_created_without_the_unit_and_a_purge_leaves_no_rule_for_it() {
     let machine = Machine::installed();
     machine.ok("systemctl stop tcpffee && systemd-tmpfiles --create --prefix /run/tcpffee");
     assert_eq!(machine.ok("stat -c '%U %a' /run/tcpffee"), "tcpffee 755\n");
-    machine.write(
-        "/etc/tmpfiles.d/tcpffee-movable.conf",
-        "d /run/tcpffee 0755 tcpffee tcpffee\n",
-    );
     machine.write("/run/tcpffee/tcpffee.standby", "1\n");
     machine.ok("dpkg --purge tcpffee && systemd-tmpfiles --create --prefix /run/tcpffee");
     assert_eq!(

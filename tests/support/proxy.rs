@@ -152,7 +152,7 @@ impl Builder {
 
     /// Starts it by a path at which [`ProxyFiles::install`] can put another program.
     pub fn installed(mut self) -> Builder {
-        self.program = self.state.install(binary());
+        self.program = self.state.install(&self.program);
         self
     }
 

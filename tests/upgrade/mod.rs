@@ -5,7 +5,6 @@ pub mod mediator; // stands between the two processes
 mod connections; // connections in every state go on
 mod crashes; // either process is killed at each step
 mod failures; // the new program cannot take over
-mod format; // what released versions send
 mod parents; // supervisors that cannot follow
 mod resources; // threads, descriptors, memory, stored files
 mod speed; // how long connections stand still
@@ -14,7 +13,7 @@ mod state; // sticks, orders, limits and statistics stay
 use crate::support;
 
 const PORT: u16 = 5280;
-const NOTHING_BUFFERED: &str = "\ntcpffee_held_bytes 0\n";
+pub const NOTHING_BUFFERED: &str = "\ntcpffee_held_bytes 0\n";
 
 /// The value at a JSON pointer in the response to `/api/v1/<path>`.
 fn api(proxy: &support::Proxy, path: &str, pointer: &str) -> serde_json::Value {
@@ -23,7 +22,7 @@ fn api(proxy: &support::Proxy, path: &str, pointer: &str) -> serde_json::Value {
     value.unwrap_or_else(|| panic!("no {pointer} in {response}"))
 }
 
-fn wait_connections(proxy: &support::Proxy, count: usize) {
+pub fn wait_connections(proxy: &support::Proxy, count: usize) {
     support::eventually(&format!("{count} connections are open"), || {
         api(proxy, "", "/totals/connections") == count
     });

@@ -39,7 +39,6 @@ struct HandedTarget {
     against: u32,
     reason: String,
     history: TargetHistory,
-    #[serde(default)]
     first: FirstCheck,
     /// Whether the servers have not opened the target's port yet.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]

@@ -2,8 +2,7 @@
 //! cannot reach. The nodes use the offers to decide which of them are ready for traffic.
 //!
 //! An offer is written to the Raft log as health-check votes on two reserved check ids. So an offer
-//! expires like any such vote when its node goes silent. Nodes of older versions store it but
-//! ignore it.
+//! expires like any such vote when its node goes silent.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::result_of;
 use crate::net::channel::{Descriptor, Incoming, MAX_DESCRIPTORS, Outgoing};
 use crate::proxy::Proxy;
-use crate::proxy::sockets::listener::{KEEPALIVE_PROBES, ListenOptions};
+use crate::proxy::sockets::listener::ListenOptions;
 use crate::proxy::sockets::udp_ports::{Steering, UdpPortKey};
 use crate::proxy::worker::Worker;
 
@@ -34,7 +34,6 @@ enum Sockets {
     Udp {
         port: UdpPortKey,
         sockets: Vec<Descriptor>,
-        #[serde(default)]
         steering: Option<Steering>,
     },
 }
@@ -173,8 +172,6 @@ impl Proxy {
     ) {
         self.shared.listeners.opened(tcp.len());
         for (worker, it) in tcp {
-            // The listeners of 0.4.0 and older allow fewer probes. The option cannot fail on a listener.
-            let _ = rustix::net::sockopt::set_tcp_keepcnt(&it.socket, KEEPALIVE_PROBES);
             self.on_worker(worker, move |worker| {
                 worker.add_listener(it.address, it.socket, it.options)
             });

@@ -48,9 +48,7 @@ pub struct HandedSession {
     accepted: Millis,
     queued_ms: u32,
     pub timeouts: Timeouts,
-    #[serde(default)]
     position: Position,
-    #[serde(default)]
     pub service: ServiceId,
 }
 
@@ -100,7 +98,6 @@ pub struct HandedTarget {
 #[derive(Debug, Serialize, Deserialize)]
 pub struct HandedAssignment {
     pub stick_id: StickId,
-    #[serde(default)]
     needs_no_entry: bool,
     pub entry: Option<UsedEntry>,
     pub created: bool,

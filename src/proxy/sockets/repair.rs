@@ -104,12 +104,10 @@ pub struct TcpCopy {
     has_sack: bool,
     timestamp: Option<u32>,
     /// Whether `timestamp` counts microseconds instead of milliseconds.
-    #[serde(default)]
     has_microseconds: bool,
     /// The socket's window state, as the five fields of the kernel's `struct tcp_repair_window`.
     window: [u32; 5],
     /// The largest receive window that the socket would advertise (TCP_WINDOW_CLAMP).
-    #[serde(default)]
     window_clamp: Option<c_int>,
     /// The sizes of the receive buffer and of the send buffer, in that order.
     buffer_bytes: [usize; 2],

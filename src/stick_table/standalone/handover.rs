@@ -33,10 +33,10 @@ const RETURNED: u8 = 2;
 /// Record flag: this stick has routed a connection more recently than the other sticks of its
 /// client address. Only set for keys that have a `slice`.
 const LATEST: u8 = 4;
-/// Record flag: no server has answered this UDP client. Older builds ignore this flag.
+/// Record flag: no server has answered this UDP client.
 const UNANSWERED: u8 = 8;
 /// Record flags for the eviction ranks `Connected`, `Twice` and `Reconnected` of [`Visits`]. The
-/// rank `Once` has no flag. Older builds ignore these flags.
+/// rank `Once` has no flag.
 const CONNECTED: u8 = 16;
 const TWICE: u8 = 32;
 const RECONNECTED: u8 = 48;

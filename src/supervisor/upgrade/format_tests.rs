@@ -1,19 +1,25 @@
-//! This version reads the messages that released versions send. `tests/upgrade/format.rs` records them.
+//! This version reads the messages of the oldest release that hands over.
+//! `tests/released/live/messages.rs` records them.
 
 use std::sync::Arc;
 
 use serde_json::Value;
 
-use super::{FromNew, FromOld};
+use super::{FromNew, FromOld, OLDEST_RELEASE};
 use crate::config::StickTableFull;
 use crate::groups::GroupRegistry;
 use crate::stick_table::{Expirations, Key, Settings, Table, TableCopy};
 use crate::util::clock::Millis;
 
+/// The fields of the recorded messages that this version does not need.
+const UNUSED_FIELDS: [&str; 1] = ["last_answer"];
+
 /// Whether `read` has every value of `sent`. It may have further fields.
 fn has_all(read: &Value, sent: &Value) -> bool {
     match (read, sent) {
-        (_, Value::Object(sent)) => sent.iter().all(|(name, it)| has_all(&read[name], it)),
+        (_, Value::Object(sent)) => sent
+            .iter()
+            .all(|(name, it)| UNUSED_FIELDS.contains(&name.as_str()) || has_all(&read[name], it)),
         (Value::Array(read), Value::Array(sent)) => {
             read.len() == sent.len() && read.iter().zip(sent).all(|(a, b)| has_all(a, b))
         }
@@ -22,9 +28,12 @@ fn has_all(read: &Value, sent: &Value) -> bool {
 }
 
 #[test]
-fn every_value_of_format_1_is_read() {
+fn every_value_of_the_oldest_release_that_hands_over_is_read() {
+    let sample = include_str!("../../../tests/released/upgrade.jsonl");
+    let version = format!(r#""version":"{OLDEST_RELEASE}""#);
+    assert!(sample.contains(&version), "record that release's messages");
     let mut copy = TableCopy::default();
-    for line in include_str!("../../../tests/released/upgrade-1.jsonl").lines() {
+    for line in sample.lines() {
         let (sent, bytes): (Value, Vec<u8>) = serde_json::from_str(line).unwrap();
         let read = match serde_json::from_value::<FromNew>(sent.clone()) {
             Ok(message) => serde_json::to_value(message),

@@ -45,7 +45,7 @@ mod program; // starts the installed executable as the new process
 mod reserve; // reserves threads and descriptors before the new process takes over
 
 #[cfg(test)]
-mod format_tests; // reads the recorded messages of released versions
+mod format_tests; // reads the recorded messages of the oldest release that hands over
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -68,8 +68,8 @@ pub use program::{CHANNEL_VARIABLE, Program};
 
 /// The version of the upgrade messages.
 const FORMAT: u32 = 2;
-/// The oldest release, as major and minor version, that this build takes over from or hands over to.
-const OLDEST_RELEASE: (u32, u32) = (0, 4);
+/// The oldest release that this build takes over from or hands over to.
+const OLDEST_RELEASE: &str = "0.7.1";
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 /// The default time for which each process of an upgrade waits for the other's next message. Some
 /// steps have their own timeouts.
@@ -177,13 +177,11 @@ pub struct Failure {
 /// have the same values.
 type FixedSettings = BTreeMap<String, String>;
 
-/// Returns whether `version`, such as `0.3.0`, is older than this major and minor version.
-fn is_before(version: &str, release: (u32, u32)) -> bool {
-    let mut numbers = version.split('.').map_while(|it| it.parse().ok());
-    numbers
-        .next()
-        .zip(numbers.next())
-        .is_some_and(|it| it < release)
+/// Returns whether `version` is older than `release`. Both have the form `0.7.1`.
+fn is_before(version: &str, release: &str) -> bool {
+    let numbers = |it: &str| Vec::<u32>::from_iter(it.split('.').map_while(|it| it.parse().ok()));
+    let (version, release) = (numbers(version), numbers(release));
+    version.len() == release.len() && version < release
 }
 
 /// Formats `addresses` in sorted order, so that equal sets give equal texts.

@@ -38,7 +38,7 @@ use crate::util::threads;
 /// connections. The time is long because the old process may itself be waiting for its cluster.
 const PREPARE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The first release whose leader takes commands that a member before 0.4.0 could not read.
-const REJECTS_OLD_MEMBERS: (u32, u32) = (0, 8);
+const REJECTS_OLD_MEMBERS: &str = "0.8.0";
 /// The deadline for checking the Raft stores, measured from the first exchange with the old
 /// process. If the check is unfinished by then, the upgrade continues without it. Otherwise large
 /// stores or a slow disk could make every upgrade time out.
@@ -60,10 +60,9 @@ pub enum TakeOverError {
     /// them.
     #[error("only a restart can change {0}")]
     NeedsRestart(String),
-    /// The old process has this version, which is older than 0.4.0.
+    /// The old process has this version, which is older than `OLDEST_RELEASE`.
     #[error(
-        "tcpffee {VERSION} cannot take over from {0}: upgrade to 0.7.1 first, or stop all nodes and \
-         start the new version"
+        "tcpffee {VERSION} cannot take over from {0}: upgrade to {OLDEST_RELEASE} first, or restart"
     )]
     TooOld(String),
     /// The new process would be unable to rejoin the cluster, because of its configuration or its

@@ -208,7 +208,8 @@ impl Supervisor {
         self.check_reads_state(&version)?;
         if is_before(&version, OLDEST_RELEASE) {
             return Err(Failure::needs_restart(format!(
-                "tcpffee {VERSION} cannot hand over to {version}: go back to 0.7.1 first, or restart"
+                "tcpffee {VERSION} cannot hand over to {version}: go back to {OLDEST_RELEASE} first, or \
+                 restart"
             )));
         }
         if !formats.contains(&FORMAT) {

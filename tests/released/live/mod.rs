@@ -3,7 +3,7 @@
 //! `TESTS_RELEASED` is the path of its program; `.ci/released` builds each release and runs these tests.
 
 mod going_back; // from this version to the release
-mod newer_options; // commands of this version, sent to the release
+mod messages; // records what the release sends
 mod refused; // for releases that are too old
 mod services; // upgrades with named services
 

@@ -26,22 +26,19 @@ use crate::util::clock::Millis;
 pub struct HandedUdpClient {
     port: UdpPortKey,
     local: SocketAddr,
+    /// Repeats a time of `details.exchange`. Releases up to 0.8.0 require this field.
     connected: Millis,
     last_datagram: Millis,
-    /// The time of the server's latest answer. It is set only if the session is established.
-    last_answer: Option<Millis>,
     needs_header: bool,
     /// The queued datagrams. The new process sends only the last `unsent` of them, because the
     /// earlier ones may have been delivered already.
     queue: Vec<ByteRange>,
     unsent: usize,
     error: Option<i32>,
-    #[serde(default)]
-    details: Option<Details>,
+    details: Details,
 }
 
-/// The later additions to a handed-over UDP session. They are missing if the old process of an
-/// upgrade runs a version that predates them.
+/// The rest of a handed-over UDP session, which the released format has in an object of its own.
 #[derive(Debug, Serialize, Deserialize)]
 struct Details {
     exchange: Exchange,
@@ -51,7 +48,6 @@ struct Details {
     interface: u32,
     /// The IP traffic class of each datagram in `HandedUdpClient::queue`.
     traffic_classes: Vec<u8>,
-    #[serde(default)]
     tag: Tag,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     calls: Vec<Tag>,
@@ -70,15 +66,11 @@ impl HandedTransport for Udp {
             local: self.local,
             connected: server.exchange.connected(),
             last_datagram: self.last_datagram,
-            last_answer: server
-                .exchange
-                .last_answer()
-                .filter(|_| server.phase == Phase::Established),
             needs_header: server.header == Header::Next,
             queue: queue().map(|it| attached.bytes(it.bytes)).collect(),
             unsent: queue().count(),
             error: server.error.map(|(error, _)| error.raw_os_error()),
-            details: Some(Details {
+            details: Details {
                 exchange: server.exchange,
                 phase: server.phase,
                 repeats_header: server.header == Header::Every,
@@ -88,7 +80,7 @@ impl HandedTransport for Udp {
                 calls: self.calls.clone(),
                 dialog: (self.tag != Tag::default()).then_some(self.dialog),
                 traffic_classes: queue().map(|it| it.traffic_class).collect(),
-            }),
+            },
         };
         let bytes = [self.bytes_to_target, self.bytes_to_client];
         (
@@ -145,15 +137,13 @@ impl HandedUdpClient {
             .get(&self.port)
             .or_else(|| ports.values().find(|it| it.covers(self.local)))
             .ok_or_else(|| invalid("a UDP session has no port"))?;
-        let details = self.details.as_ref();
+        let details = &self.details;
         let mut client = Box::new(Datagrams {
-            interface: details.map_or(0, |it| it.interface),
-            tag: details.map(|it| it.tag).unwrap_or_default(),
-            calls: details.map(|it| it.calls.clone()).unwrap_or_default(),
-            // The dialog state is missing if the old process runs a version that does not send it,
-            // or the session has no per-datagram key. Assume an open dialog, because the session
-            // may carry a SIP call.
-            dialog: details.and_then(|it| it.dialog).unwrap_or(Dialog::Begun),
+            interface: details.interface,
+            tag: details.tag,
+            calls: details.calls.clone(),
+            // Only a session with a per-datagram key has a dialog state.
+            dialog: details.dialog.unwrap_or(Dialog::Begun),
             server: self.server(cx.now),
             bytes_to_target: to_target.bytes,
             bytes_to_client: to_client.bytes,
@@ -161,7 +151,7 @@ impl HandedUdpClient {
         });
         let sent = self.queue.len().saturating_sub(self.unsent);
         for (at, &range) in self.queue.iter().enumerate().skip(sent) {
-            let traffic_class = details.and_then(|it| it.traffic_classes.get(at).copied());
+            let traffic_class = details.traffic_classes.get(at).copied();
             let datagram = Datagram {
                 bytes: attached.bytes(range)?,
                 traffic_class: traffic_class.unwrap_or(0),
@@ -172,12 +162,15 @@ impl HandedUdpClient {
     }
 
     fn server(&self, now: Millis) -> Server {
-        let mut server = Server {
-            exchange: Exchange::new(self.connected),
-            header: if self.needs_header {
-                Header::Next
-            } else {
-                Header::None
+        let details = &self.details;
+        Server {
+            exchange: details.exchange,
+            phase: details.phase,
+            responses: details.responses,
+            header: match (details.repeats_header, self.needs_header) {
+                (true, _) => Header::Every,
+                (false, true) => Header::Next,
+                (false, false) => Header::None,
             },
             max_segment: u16::MAX,
             error: self
@@ -186,20 +179,6 @@ impl HandedUdpClient {
             has_reports: true,
             is_adopted: true,
             ..Server::default()
-        };
-        if let Some(details) = &self.details {
-            (server.exchange, server.phase) = (details.exchange, details.phase);
-            server.responses = details.responses;
-            if details.repeats_header {
-                server.header = Header::Every;
-            }
-        } else if let Some(last_answer) = self.last_answer {
-            server.phase = Phase::Established;
-            server.exchange.note_answers(0, false, self.connected);
-            server.exchange.note_answers(0, false, last_answer);
-        } else {
-            server.exchange.count_sent(1);
         }
-        server
     }
 }

@@ -1,28 +1,23 @@
-//! Each format of the upgrade's messages has a sample, which `src/supervisor/upgrade/format_tests.rs` reads.
+//! The release hands over sessions in every state.
 //!
-//! `tests/released/upgrade-N.jsonl` has the messages of one upgrade in format N, each with its
-//! attached bytes. A sample never changes; `UPDATE_DOCS=1` records that of a new format.
+//! With `UPDATE_DOCS=1`, the test records the messages, each with its attached bytes, in
+//! `tests/released/upgrade.jsonl`. That file is of the oldest release that hands over, and
+//! `src/supervisor/upgrade/format_tests.rs` reads it.
 
 use std::io::Write;
-use std::path::PathBuf;
 
-use serde_json::Value;
-
+use super::released_program;
 use crate::support::udp::UdpClient;
 use crate::support::{Backend, Fleet, Proxy, Transfer, client, eventually, http};
 use crate::upgrade::mediator::Mediator;
-use crate::upgrade::{PORT, wait_connections};
+use crate::upgrade::wait_connections;
 
-fn sample_path(format: &Value) -> PathBuf {
-    format!(
-        "{}/tests/released/upgrade-{format}.jsonl",
-        env!("CARGO_MANIFEST_DIR")
-    )
-    .into()
-}
+const PORT: u16 = 5280;
+const SAMPLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/upgrade.jsonl");
 
 #[test]
-fn the_present_format_has_a_sample() {
+#[ignore = "needs the released program"]
+fn sessions_in_every_state_are_handed_over() {
     let fleet = Fleet::new(0);
     let (server, balancer) = (fleet.block.backend(0), fleet.block.client(0));
     let _server = Backend::bulk("bulk", server, &[PORT]);
@@ -40,6 +35,7 @@ fn the_present_format_has_a_sample() {
         .set("max_new_connections_per_second_per_client", 0.01);
     let mut proxy = Proxy::builder(&settings)
         .slice_key(0, 1)
+        .program(&released_program())
         .installed()
         .start();
     let send = |text: &str| {
@@ -68,12 +64,11 @@ fn the_present_format_has_a_sample() {
     wait_connections(&proxy, 5);
     let passed = Mediator::start(&proxy).finish();
     proxy.follow_upgrade();
-    let path = sample_path(&passed[1].0["Process"]["format"]);
-    if !path.exists() && std::env::var_os("UPDATE_DOCS").is_some() {
+    wait_connections(&proxy, 5);
+    if std::env::var_os("UPDATE_DOCS").is_some() {
         let lines = passed
             .iter()
             .map(|it| serde_json::to_string(it).unwrap() + "\n");
-        std::fs::write(&path, lines.collect::<String>()).unwrap();
+        std::fs::write(SAMPLE, lines.collect::<String>()).unwrap();
     }
-    assert!(path.exists(), "record it with UPDATE_DOCS=1");
 }
