@@ -86,9 +86,10 @@ impl RunningProcess {
     /// Returns an error if the command failed or the process did not respond.
     pub fn request(
         &self,
-        command: Command,
+        command: impl Into<Command>,
         on_progress: &mut dyn FnMut(&Response),
     ) -> Result<Response, Failure> {
+        let command = command.into();
         let name = command.to_string();
         let outcome = control::client::request(&self.pid_paths, command, on_progress);
         let response = outcome
@@ -107,7 +108,8 @@ impl RunningProcess {
     }
 
     /// Sends a command and deserialises the `data` field of its final response.
-    pub fn ask<T: DeserializeOwned>(&self, command: Command) -> Result<T, Failure> {
+    pub fn ask<T: DeserializeOwned>(&self, command: impl Into<Command>) -> Result<T, Failure> {
+        let command = command.into();
         let name = command.to_string();
         let response = self.request(command, &mut |_| {})?;
         T::deserialize(response.data.unwrap_or_default())
@@ -118,7 +120,7 @@ impl RunningProcess {
     /// running process is such a version; it has then changed nothing.
     pub fn ask_if_known<T: DeserializeOwned>(
         &self,
-        command: Command,
+        command: impl Into<Command>,
     ) -> Result<Option<T>, Failure> {
         let is_unknown = |it: &Failure| {
             it.lines

@@ -8,7 +8,7 @@ use super::output::{Table, bytes, duration, escaped, left, right};
 use super::pages::{List, group_handle};
 use crate::config::{GroupId, StateDir};
 use crate::control::ConnectionsFilter;
-use crate::control::command::Command;
+use crate::control::command::Query;
 use crate::stats::api::connections::Connection;
 
 /// Prints the open connections that match `filter`, as a table or as JSON lines.
@@ -19,7 +19,7 @@ pub fn connections(state: &StateDir, filter: &ConnectionsFilter, json: bool) -> 
         .chain(["AGE", "IDLE", "IN", "OUT"].map(right))
         .chain(["SOURCE", "NOTE"].map(left));
     let list = List {
-        command: &|after| Command::Connections {
+        command: &|after| Query::Connections {
             filter: filter.clone(),
             after,
         },

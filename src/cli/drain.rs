@@ -12,7 +12,7 @@ use super::output::{escaped, print, print_error};
 use super::wait::{NO_ANSWER, Wait};
 use crate::config::StateDir;
 use crate::control::chosen_groups::ChosenGroups;
-use crate::control::command::Command;
+use crate::control::command::Query;
 use crate::control::order::{StatusOrder, time};
 use crate::groups::{Machine, Status};
 use crate::stats::remaining::{Neighbours, Remaining};
@@ -237,7 +237,7 @@ impl Watch<'_> {
     fn ask_neighbours(&self, machine: Option<Machine>) -> Result<Option<Neighbours>, Failure> {
         let drained = self.groups.iter().filter_map(|it| it.stick_id).collect();
         self.process
-            .ask_if_known(Command::Neighbours { machine, drained })
+            .ask_if_known(Query::Neighbours { machine, drained })
     }
 
     /// Returns a warning if other groups have connections to the machine of the drained group.
@@ -296,7 +296,7 @@ fn refuse_last_server(process: &RunningProcess, groups: &[Ordered]) -> Result<()
 }
 
 fn ask_remaining(process: &RunningProcess, group: &Ordered) -> Result<Remaining, Failure> {
-    process.ask(Command::Remaining {
+    process.ask(Query::Remaining {
         group: group.name.clone(),
         stick_id: group.stick_id,
     })

@@ -13,7 +13,7 @@ use super::output::{escaped, print};
 use super::wait::{NO_ANSWER, Wait};
 use crate::config::StateDir;
 use crate::control::chosen_groups::ChosenGroups;
-use crate::control::command::{Command, WaitStart};
+use crate::control::command::{Query, WaitStart};
 use crate::control::order::{Order, OrderedGroup};
 use crate::stats::comeback::Comeback;
 
@@ -162,7 +162,7 @@ fn give_all(process: &RunningProcess, groups: &[Comeback]) -> Result<(), Failure
     let awaited = Vec::from_iter(groups.iter().map(|it| (it.handle.clone(), it.begun)));
     let order = Order::EnableAwaited(awaited.clone());
     if groups.len() > 1
-        && let Some(results) = process.ask_if_known::<Vec<OrderedGroup>>(order.into())?
+        && let Some(results) = process.ask_if_known::<Vec<OrderedGroup>>(order)?
     {
         results
             .iter()
@@ -181,7 +181,7 @@ fn ask(
     begun: Option<WaitStart>,
 ) -> Result<Comeback, Failure> {
     let group = group.to_owned();
-    process.ask(Command::Comeback { group, begun })
+    process.ask(Query::Comeback { group, begun })
 }
 
 fn ask_again(process: &RunningProcess, groups: &[Comeback]) -> Result<Vec<Comeback>, Failure> {

@@ -8,7 +8,7 @@ use super::Exit;
 use super::client::{Failure, RunningProcess};
 use super::output::{bytes, duration, escaped, print};
 use crate::config::StateDir;
-use crate::control::command::{Command, ExplainQuery};
+use crate::control::command::{ExplainQuery, Query};
 use crate::stats::api::connections::Connection;
 use crate::stats::api::explain::history::FormerGroup;
 use crate::stats::api::explain::{Explanation, Outcome, ServiceExplanation};
@@ -22,7 +22,7 @@ const FEW_SERVICES: usize = 3;
 
 pub(super) fn explain(state: &StateDir, query: ExplainQuery, json: bool) -> ExitCode {
     let process = RunningProcess::new(state);
-    let answer = match process.request(Command::Explain(query), &mut |_| {}) {
+    let answer = match process.request(Query::Explain(query), &mut |_| {}) {
         Ok(response) => response.data.unwrap_or_default(),
         Err(failure) => return failure.print(),
     };

@@ -7,7 +7,7 @@ use super::Exit;
 use super::client::{Failure, RunningProcess};
 use super::output::{Progress, try_print};
 use crate::config::StateDir;
-use crate::control::command::Command;
+use crate::control::command::Query;
 use crate::control::stick_line::ExportPage;
 
 pub(crate) fn export(state: &StateDir) -> ExitCode {
@@ -18,7 +18,7 @@ fn write_pages(process: &RunningProcess) -> Result<(), Failure> {
     let mut progress = Progress::new();
     let (mut after, mut done) = (None, 0);
     loop {
-        let page: ExportPage = process.ask(Command::SticksExport { after })?;
+        let page: ExportPage = process.ask(Query::SticksExport { after })?;
         match try_print(&page.text) {
             Err(error) if error.kind() == ErrorKind::BrokenPipe => return Ok(()),
             Err(error) => {

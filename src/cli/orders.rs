@@ -10,7 +10,7 @@ use super::client::{Failure, RunningProcess, send};
 use super::output::{print, print_error};
 use crate::config::{self, StateDir};
 use crate::control::chosen_groups::ChosenGroups;
-use crate::control::command::Command;
+use crate::control::command::Query;
 use crate::control::order::{Draft, Order, OrderedGroup, StatusOrder};
 use crate::groups::Status;
 
@@ -61,15 +61,14 @@ pub(super) fn give(process: &RunningProcess, order: &StatusOrder) -> Result<Vec<
     if typed.is_some() && !order.unless_last && !order.waits {
         return give_one_by_one(process, order);
     }
-    let results: Vec<OrderedGroup> =
-        match process.ask_if_known(Order::SetStatus(order.clone()).into())? {
-            Some(results) => results,
-            None if order.unless_last => {
-                let (groups, keep) = (order.groups.clone(), order.keep);
-                process.ask(Order::DrainUnlessLast { groups, keep }.into())?
-            }
-            None => return give_one_by_one(process, order),
-        };
+    let results: Vec<OrderedGroup> = match process.ask_if_known(Order::SetStatus(order.clone()))? {
+        Some(results) => results,
+        None if order.unless_last => {
+            let (groups, keep) = (order.groups.clone(), order.keep);
+            process.ask(Order::DrainUnlessLast { groups, keep })?
+        }
+        None => return give_one_by_one(process, order),
+    };
     let mut groups = Vec::new();
     for group in results {
         process.print_report(&group.text, &group.lines);
@@ -117,8 +116,6 @@ pub(super) fn names_of(
 ) -> Result<Vec<String>, Failure> {
     match groups {
         ChosenGroups::Group(group) => Ok(vec![group]),
-        ChosenGroups::Host { host, addresses } => {
-            process.ask(Command::GroupsAt { host, addresses })
-        }
+        ChosenGroups::Host { host, addresses } => process.ask(Query::GroupsAt { host, addresses }),
     }
 }

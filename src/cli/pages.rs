@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::client::{Failure, RunningProcess};
 use super::output::{Table, escaped, print_error, try_print};
 use crate::config::GroupId;
-use crate::control::command::Command;
+use crate::control::command::Query;
 
 #[derive(Debug, Deserialize)]
 struct Page {
@@ -20,7 +20,7 @@ struct Page {
 pub(super) struct List<'a, T> {
     /// Builds the command that fetches the page after the given cursor, or the first page for
     /// `None`.
-    pub command: &'a dyn Fn(Option<String>) -> Command,
+    pub command: &'a dyn Fn(Option<String>) -> Query,
     pub is_wanted: &'a dyn Fn(&T) -> bool,
     pub limit: Option<u64>,
     /// The table that formats the entries, or `None` to print JSON lines.

@@ -15,7 +15,7 @@ pub(super) fn rebalance(state: &StateDir, arguments: Rebalance) -> ExitCode {
 fn run_steps(process: &RunningProcess, arguments: Rebalance) -> Result<ExitCode, Failure> {
     let (mut step, mut progress) = (RebalanceStep::first(arguments), Progress::new());
     loop {
-        let mut response = process.request(Order::SticksRebalance(step).into(), &mut |_| {})?;
+        let mut response = process.request(Order::SticksRebalance(step), &mut |_| {})?;
         let Some(data) = response.data.take() else {
             return Ok(process.print_result(&response));
         };

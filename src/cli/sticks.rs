@@ -9,7 +9,7 @@ use super::client::{Failure, RunningProcess};
 use super::output::{Column, Table, duration, escaped, left, right};
 use super::pages::{List, group_handle};
 use crate::config::StateDir;
-use crate::control::command::Command;
+use crate::control::command::Query;
 use crate::control::{SticksQuery, address_or_network};
 use crate::stats::api::services::{ServiceSummary, no_such_service};
 use crate::stats::api::stick_table::{Stick, group_within};
@@ -42,7 +42,7 @@ pub fn sticks(state: &StateDir, filter: SticksFilter) -> ExitCode {
         command: &|after| {
             let group = filter.group.as_deref().map(|it| group_within(service, it));
             let ip = filter.ip.clone();
-            Command::Sticks(SticksQuery { after, group, ip })
+            Query::Sticks(SticksQuery { after, group, ip })
         },
         is_wanted: &|stick: &Stick| filter.service.is_none() || stick.service == filter.service,
         limit: filter.limit,
@@ -64,7 +64,7 @@ fn require_service(process: &RunningProcess, name: &str) -> Result<(), Failure> 
     struct Status {
         services: Vec<ServiceSummary>,
     }
-    let Status { services } = process.ask(Command::Status)?;
+    let Status { services } = process.ask(Query::Status)?;
     let names = Vec::from_iter(services.iter().filter_map(|it| it.name.as_deref()));
     if names.contains(&name) {
         return Ok(());

@@ -20,6 +20,21 @@ use crate::util::clock::Millis;
     expecting = "this version of tcpffee does not know the command, or not in this form"
 )]
 pub(crate) enum Command {
+    /// Set the log filter if one is given, and return the current filter. This command bypasses the
+    /// supervisor's queue.
+    Log { filter: Option<String> },
+    /// Change something in the process. The supervisor carries out these commands one at a time.
+    #[serde(untagged)]
+    Order(Order),
+    /// Read something. The thread that serves the client responds.
+    #[serde(untagged)]
+    Query(Query),
+}
+
+/// A command that only reads.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+pub(crate) enum Query {
     /// Report the node's state. The response has one progress line `{"group": ...}` per group. Its
     /// last line has the fields `overview`, `health`, `cluster` and `services`.
     Status,
@@ -65,12 +80,6 @@ pub(crate) enum Command {
         host: String,
         addresses: Vec<IpAddr>,
     },
-    /// Set the log filter if one is given, and return the current filter. This command bypasses the
-    /// supervisor's queue.
-    Log { filter: Option<String> },
-    /// Change something in the process. The supervisor carries out these commands one at a time.
-    #[serde(untagged)]
-    Order(Order),
 }
 
 /// The group and the time at which `enable --wait` has begun to wait.
@@ -119,52 +128,35 @@ impl From<Order> for Command {
     }
 }
 
+impl From<Query> for Command {
+    fn from(query: Query) -> Command {
+        Command::Query(query)
+    }
+}
+
 /// Formats the command as it is typed on the command line.
 impl std::fmt::Display for Command {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Command::Status => f.write_str("status"),
-            Command::Sticks(_) => f.write_str("sticks"),
-            Command::SticksExport { .. } => f.write_str("sticks export"),
-            Command::Connections { .. } => f.write_str("connections"),
-            Command::Remaining { .. } | Command::Neighbours { .. } => f.write_str("drain --wait"),
-            Command::Comeback { .. } => f.write_str("enable --wait"),
-            Command::Explain(_) => f.write_str("explain"),
-            Command::GroupsAt { .. } => f.write_str("--host"),
             Command::Log { .. } => f.write_str("log"),
             Command::Order(order) => order.fmt(f),
+            Command::Query(query) => f.write_str(match query {
+                Query::Status => "status",
+                Query::Sticks(_) => "sticks",
+                Query::SticksExport { .. } => "sticks export",
+                Query::Connections { .. } => "connections",
+                Query::Remaining { .. } | Query::Neighbours { .. } => "drain --wait",
+                Query::Comeback { .. } => "enable --wait",
+                Query::Explain(_) => "explain",
+                Query::GroupsAt { .. } => "--host",
+            }),
         }
     }
 }
 
-/// Provides the responses to the read-only commands of the control socket. It may be called from
-/// any thread.
+/// Responds to the commands that only read. It may be called from any thread.
 pub(crate) trait StatusSource: Send + Sync {
-    /// Returns the response lines for [`Command::Status`], ending with a `done` or `failed` line.
-    /// The iterator computes each line just before it is sent.
-    fn status(&self) -> Box<dyn Iterator<Item = Response> + '_>;
-
-    /// Returns one page of sticks for [`Command::Sticks`], with the cursor of the next page.
-    fn sticks(&self, query: &SticksQuery) -> Response;
-
-    /// Returns one page of export lines for [`Command::SticksExport`].
-    fn export(&self, after: Option<&ExportPosition>) -> Response;
-
-    /// Returns one page of open connections for [`Command::Connections`].
-    fn connections(&self, filter: &ConnectionsFilter, after: Option<&str>) -> Response;
-
-    /// Returns why a client can or cannot connect, for [`Command::Explain`].
-    fn explanation(&self, query: &ExplainQuery) -> Response;
-
-    /// Returns the groups that have a target on the given machine, for [`Command::GroupsAt`].
-    fn groups_at(&self, host: &str, addresses: &[IpAddr]) -> Response;
-
-    /// Returns the sticks and connections that a group still has, for [`Command::Remaining`].
-    fn remaining(&self, group: &str, stick_id: Option<u32>) -> Response;
-
-    /// Returns the other groups' connections to a machine, for [`Command::Neighbours`].
-    fn neighbours(&self, machine: Option<Machine>, drained: &[u32]) -> Response;
-
-    /// Returns what `enable --wait` must still wait for, for [`Command::Comeback`].
-    fn comeback(&self, group: &str, begun: Option<WaitStart>) -> Response;
+    /// Returns the response lines, ending with a `done` or `failed` line. The iterator may compute
+    /// each line just before it is sent.
+    fn respond(&self, query: Query) -> Box<dyn Iterator<Item = Response> + '_>;
 }

@@ -339,25 +339,11 @@ impl Server {
             // The other commands only read, and may be slow. Skip them if nobody awaits the answer.
             _ if has_disconnected(stream) => return Ok(()),
             (_, None) => Response::failed("the process is still starting; try again in a moment"),
-            (Command::Status, Some(source)) => {
-                return source.status().try_for_each(|line| write(stream, &line));
+            (Command::Query(query), Some(source)) => {
+                return source
+                    .respond(query)
+                    .try_for_each(|line| write(stream, &line));
             }
-            (Command::Sticks(query), Some(source)) => source.sticks(&query),
-            (Command::Connections { filter, after }, Some(source)) => {
-                source.connections(&filter, after.as_deref())
-            }
-            (Command::SticksExport { after }, Some(source)) => source.export(after.as_ref()),
-            (Command::Explain(query), Some(source)) => source.explanation(&query),
-            (Command::GroupsAt { host, addresses }, Some(source)) => {
-                source.groups_at(&host, &addresses)
-            }
-            (Command::Remaining { group, stick_id }, Some(source)) => {
-                source.remaining(&group, stick_id)
-            }
-            (Command::Neighbours { machine, drained }, Some(source)) => {
-                source.neighbours(machine, &drained)
-            }
-            (Command::Comeback { group, begun }, Some(source)) => source.comeback(&group, begun),
         };
         write(stream, &response)
     }

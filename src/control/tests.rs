@@ -9,9 +9,8 @@ use std::{fs, thread};
 use crossbeam_channel::{Receiver, unbounded};
 
 use super::client::{Outcome, RequestError, request};
-use super::command::{Command, ExplainQuery, StatusSource, WaitStart};
+use super::command::{Command, Query, StatusSource};
 use super::order::{Order, PendingOrder};
-use super::stick_line::ExportPosition;
 use super::*;
 use crate::control::order::MAX_PENDING_RESPONSES;
 use crate::control::pid_file::PidFile;
@@ -393,48 +392,21 @@ fn the_socket_never_takes_the_place_of_the_pid_file() {
 struct Fake;
 
 impl StatusSource for Fake {
-    fn status(&self) -> Box<dyn Iterator<Item = Response> + '_> {
+    fn respond(&self, query: Query) -> Box<dyn Iterator<Item = Response> + '_> {
         let group = |id| Response::data(ResponseKind::Progress, serde_json::json!({ "group": id }));
-        let end = Response::data(
-            ResponseKind::Done,
-            serde_json::json!({ "overview": "well" }),
-        );
-        Box::new([group(1), group(2), end].into_iter())
-    }
-
-    fn sticks(&self, question: &SticksQuery) -> Response {
-        match &question.ip {
-            Some(ip) => Response::data(ResponseKind::Done, serde_json::json!({ "ip": ip })),
-            None => Response::failed("no address"),
-        }
-    }
-
-    fn export(&self, _: Option<&ExportPosition>) -> Response {
-        Response::failed(UNKNOWN_COMMAND)
-    }
-
-    fn connections(&self, _: &ConnectionsFilter, _: Option<&str>) -> Response {
-        Response::failed(UNKNOWN_COMMAND)
-    }
-
-    fn explanation(&self, _: &ExplainQuery) -> Response {
-        Response::failed(UNKNOWN_COMMAND)
-    }
-
-    fn groups_at(&self, _: &str, _: &[IpAddr]) -> Response {
-        Response::failed(UNKNOWN_COMMAND)
-    }
-
-    fn remaining(&self, _: &str, _: Option<u32>) -> Response {
-        Response::failed(UNKNOWN_COMMAND)
-    }
-
-    fn neighbours(&self, _: Option<crate::groups::Machine>, _: &[u32]) -> Response {
-        Response::failed(UNKNOWN_COMMAND)
-    }
-
-    fn comeback(&self, _: &str, _: Option<WaitStart>) -> Response {
-        Response::failed(UNKNOWN_COMMAND)
+        let done = |data| Response::data(ResponseKind::Done, data);
+        let lines = match query {
+            Query::Status => vec![
+                group(1),
+                group(2),
+                done(serde_json::json!({ "overview": "well" })),
+            ],
+            Query::Sticks(SticksQuery { ip: Some(ip), .. }) => {
+                vec![done(serde_json::json!({ "ip": ip }))]
+            }
+            _ => vec![Response::failed("no address")],
+        };
+        Box::new(lines.into_iter())
     }
 }
 
@@ -452,7 +424,11 @@ fn an_abandoned_command_delays_nobody_while_the_supervisor_is_busy() {
         stream.shutdown(Shutdown::Both).unwrap();
     }
     let unanswered = Vec::from_iter((0..4).map(|_| take(&orders, &Order::Reload)));
-    let response = running.ask(Command::Status).0.unwrap().response;
+    let response = running
+        .ask(Command::Query(Query::Status))
+        .0
+        .unwrap()
+        .response;
     assert_eq!(response.kind, ResponseKind::Done);
     drop(unanswered);
 }
@@ -461,7 +437,11 @@ fn an_abandoned_command_delays_nobody_while_the_supervisor_is_busy() {
 fn status_is_answered_while_the_supervisor_is_busy() {
     // Never read the supervisor's queue, which simulates a busy supervisor.
     let (running, _orders) = Running::start();
-    let response = running.ask(Command::Status).0.unwrap().response;
+    let response = running
+        .ask(Command::Query(Query::Status))
+        .0
+        .unwrap()
+        .response;
     assert_eq!(response.kind, ResponseKind::Failed);
     assert!(
         response.text.contains("still starting"),
@@ -475,7 +455,7 @@ fn status_is_answered_while_the_supervisor_is_busy() {
         .set_status_source(Arc::new(Fake));
     let mut groups = Vec::new();
     let paths = [running.pid_path.clone()];
-    let outcome = request(&paths, Command::Status, &mut |line| {
+    let outcome = request(&paths, Command::Query(Query::Status), &mut |line| {
         groups.push(line.data.as_ref().unwrap()["group"].as_u64());
     });
     let response = outcome.unwrap().response;
@@ -483,10 +463,10 @@ fn status_is_answered_while_the_supervisor_is_busy() {
     assert_eq!(response.data.unwrap()["overview"], "well");
     let question = |ip: Option<&str>| {
         let ip = ip.map(str::to_owned);
-        let sticks = Command::Sticks(SticksQuery {
+        let sticks = Command::Query(Query::Sticks(SticksQuery {
             ip,
             ..SticksQuery::default()
-        });
+        }));
         running.ask(sticks).0.unwrap().response
     };
     assert_eq!(question(Some("::1")).data.unwrap()["ip"], "::1");
@@ -532,10 +512,10 @@ fn the_protocol_is_the_one_of_released_versions() {
         group: group(),
         keep,
     };
-    let sticks = Command::Sticks(SticksQuery {
+    let sticks = Command::Query(Query::Sticks(SticksQuery {
         group: Some(group()),
         ..SticksQuery::default()
-    });
+    }));
     let remove = Order::SticksRemove {
         key: "::1".to_owned(),
     };
@@ -565,7 +545,7 @@ fn the_protocol_is_the_one_of_released_versions() {
             r#"{"enable":{"group":"birch"}}"#,
         ),
         (remove.into(), r#"{"sticks_remove":{"key":"::1"}}"#),
-        (Command::Status, r#""status""#),
+        (Command::Query(Query::Status), r#""status""#),
         (sticks, r#"{"sticks":{"group":"birch"}}"#),
     ] {
         let line = format!(r#"{{"command":{line}}}"#);
@@ -605,7 +585,7 @@ fn a_process_that_answers_nothing_is_given_up_within_seconds() {
     let pid_path = dir.path().join("tcpffee.pid");
     let _held = PidFile::acquire(&pid_path).unwrap();
     let _listener = UnixListener::bind(socket_path(&pid_path)).unwrap();
-    for command in [Command::Status, Order::Stop.into()] {
+    for command in [Command::Query(Query::Status), Order::Stop.into()] {
         let error = request(
             std::slice::from_ref(&pid_path),
             command.clone(),

@@ -8,10 +8,8 @@ use serde_json::json;
 
 use super::api::Statistics;
 use super::api::stick_table::StickSelection;
-use crate::control::command::{ExplainQuery, StatusSource, WaitStart};
-use crate::control::stick_line::ExportPosition;
+use crate::control::command::{Query, StatusSource};
 use crate::control::{ConnectionsFilter, Response, ResponseKind, SticksQuery, address_filter};
-use crate::groups::Machine;
 use crate::logging;
 use crate::stick_table::Cursor;
 
@@ -21,6 +19,27 @@ const ENTRIES_PER_PAGE: usize = 1_000;
 const GROUPS_PER_PAGE: usize = 100;
 
 impl StatusSource for Statistics {
+    fn respond(&self, query: Query) -> Box<dyn Iterator<Item = Response> + '_> {
+        let response = match query {
+            Query::Status => return self.status(),
+            Query::Sticks(query) => answer(self.selection(&query).map(|it| self.sticks_page(&it))),
+            Query::SticksExport { after } => answer(self.export_page(after.as_ref())),
+            Query::Connections { filter, after } => {
+                answer(self.connections_after(&filter, after.as_deref()))
+            }
+            Query::Remaining { group, stick_id } => answer(self.remaining_in(&group, stick_id)),
+            Query::Neighbours { machine, drained } => {
+                answer(Ok(self.neighbours_of(machine, &drained)))
+            }
+            Query::Comeback { group, begun } => answer(self.comeback_of(&group, begun)),
+            Query::Explain(query) => answer(self.explain_client(&query)),
+            Query::GroupsAt { host, addresses } => answer(self.handles_at(&host, &addresses)),
+        };
+        Box::new(std::iter::once(response))
+    }
+}
+
+impl Statistics {
     fn status(&self) -> Box<dyn Iterator<Item = Response> + '_> {
         let mut next = Some(None);
         let pages = std::iter::from_fn(move || {
@@ -47,48 +66,23 @@ impl StatusSource for Statistics {
         Box::new(groups.chain(end))
     }
 
-    fn sticks(&self, query: &SticksQuery) -> Response {
-        answer(self.selection(query).map(|it| self.sticks_page(&it)))
+    fn connections_after(
+        &self,
+        filter: &ConnectionsFilter,
+        after: Option<&str>,
+    ) -> Result<impl serde::Serialize, String> {
+        let selection = filter.selection(&self.sources.proxy)?;
+        let after = after.map(cursor).transpose()?;
+        let page = self.connections_page(&selection, after, ENTRIES_PER_PAGE);
+        page.map_err(|busy| busy.to_string())
     }
 
-    fn connections(&self, filter: &ConnectionsFilter, after: Option<&str>) -> Response {
-        let page = || {
-            let selection = filter.selection(&self.sources.proxy)?;
-            let page =
-                self.connections_page(&selection, after.map(cursor).transpose()?, ENTRIES_PER_PAGE);
-            page.map_err(|busy| busy.to_string())
-        };
-        answer(page())
-    }
-
-    fn export(&self, after: Option<&ExportPosition>) -> Response {
-        answer(self.export_page(after))
-    }
-
-    fn explanation(&self, query: &ExplainQuery) -> Response {
-        answer(self.explain_client(query))
-    }
-
-    fn groups_at(&self, host: &str, addresses: &[IpAddr]) -> Response {
+    fn handles_at(&self, host: &str, addresses: &[IpAddr]) -> Result<BTreeSet<String>, String> {
         let generation = self.sources.proxy.generation();
-        let found = generation.groups.find_at(host, addresses);
-        answer(found.map(|all| BTreeSet::from_iter(all.iter().map(|it| it.settings.handle()))))
+        let groups = generation.groups.find_at(host, addresses)?;
+        Ok(groups.iter().map(|it| it.settings.handle()).collect())
     }
 
-    fn remaining(&self, group: &str, stick_id: Option<u32>) -> Response {
-        answer(self.remaining_in(group, stick_id))
-    }
-
-    fn neighbours(&self, machine: Option<Machine>, drained: &[u32]) -> Response {
-        answer(Ok(self.neighbours_of(machine, drained)))
-    }
-
-    fn comeback(&self, group: &str, begun: Option<WaitStart>) -> Response {
-        answer(self.comeback_of(group, begun))
-    }
-}
-
-impl Statistics {
     fn selection(&self, query: &SticksQuery) -> Result<StickSelection, String> {
         let generation = self.sources.proxy.generation();
         let group = query

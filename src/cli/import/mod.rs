@@ -138,7 +138,7 @@ fn check_size(bytes: u64) -> io::Result<()> {
 }
 
 fn ask<T: DeserializeOwned>(process: &RunningProcess, step: ImportStep) -> Result<T, Failure> {
-    process.ask(Order::SticksImport(step).into())
+    process.ask(Order::SticksImport(step))
 }
 
 impl Input {

@@ -15,7 +15,7 @@ use super::Exit;
 use super::client::{Failure, RunningProcess};
 use super::output::{bytes, duration, escaped, print, print_error, try_print};
 use crate::config::StateDir;
-use crate::control::command::Command;
+use crate::control::command::Query;
 use crate::stats::api::groups::Group;
 use crate::stats::api::health::{Health, HealthStatus, Topic, Warning};
 use crate::stats::api::overview::{Overview, Totals, Udp};
@@ -109,7 +109,7 @@ struct Snapshot {
 impl Snapshot {
     fn request(process: &RunningProcess, filter: &GroupFilter) -> Result<Snapshot, Failure> {
         let mut groups = Vec::new();
-        let response = process.request(Command::Status, &mut |progress| {
+        let response = process.request(Query::Status, &mut |progress| {
             let group = progress.data.as_ref().and_then(|data| data.get("group"));
             groups.extend(group.cloned());
         })?;
