@@ -288,11 +288,7 @@ fn refuse_last_server(process: &RunningProcess, groups: &[Ordered]) -> Result<()
             )));
         }
     }
-    if lines.is_empty() {
-        Ok(())
-    } else {
-        Err(Failure::refused(lines))
-    }
+    lines.is_empty().ok_or_else(|| Failure::refused(lines))
 }
 
 fn ask_remaining(process: &RunningProcess, group: &Ordered) -> Result<Remaining, Failure> {

@@ -141,7 +141,7 @@ pub(super) fn different_keys(
             format!(
                 "{}key or accept_proxy_from differs in the file of {}: a client that uses both nodes \
                  can get two servers",
-                config.service(service).map(|it| it.prefix()).unwrap_or_default(),
+                config.service(service).map_or_default(|it| it.prefix()),
                 names.name(node)
             )
         }));

@@ -113,10 +113,8 @@ impl Cluster {
             led.iter()
                 .all(|it| it.status().leader.is_some_and(|id| id != self.own))
         });
-        match self.await_leases(SETTLE_TIMEOUT) {
-            true => Ok(()),
-            false => Err("no leader of the cluster answers; try again when one does".to_owned()),
-        }
+        self.await_leases(SETTLE_TIMEOUT)
+            .ok_or_else(|| "no leader of the cluster answers; try again when one does".to_owned())
     }
 
     pub(crate) fn accept_side_streams(&self, handler: SideStreamHandler) {

@@ -135,7 +135,7 @@ impl Notes {
             disk: has_failed
                 .then_some(DiskTrouble::Failed)
                 .or_else(disk_watch::trouble),
-            orders: orders.map(|it| it.undelivered()).unwrap_or_default(),
+            orders: orders.map_or_default(|it| it.undelivered()),
             sticks: Vec::new(),
         };
         if node.phase().is_alone() && !connected(status).is_empty() {

@@ -148,9 +148,7 @@ fn ips_of(peer: &PeerSettings, own: SocketAddr, names: &Resolver) -> Vec<IpAddr>
 
 /// Parses `host` as an IP address, with or without brackets. Returns `None` for a host name.
 pub(super) fn literal_address(host: &str) -> Option<IpAddr> {
-    let inner = host
-        .strip_prefix('[')
-        .and_then(|host| host.strip_suffix(']'));
+    let inner = host.strip_circumfix('[', ']');
     inner.unwrap_or(host).parse().ok()
 }
 

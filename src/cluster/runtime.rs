@@ -120,8 +120,7 @@ impl Runtime for Arc<NodeRuntime> {
 
     fn unapplied_commands(&self) -> Vec<Bytes> {
         let raft = self.raft.get();
-        raft.map(|(raft, _)| raft.unapplied_commands())
-            .unwrap_or_default()
+        raft.map_or_default(|(raft, _)| raft.unapplied_commands())
     }
 
     fn log_progress(&self) -> LogProgress {

@@ -113,9 +113,7 @@ impl Host {
     /// Parses the host of a server. Unlike `parse`, this also accepts a link-local address with its
     /// interface, and an IPv6 address in brackets.
     pub fn of_server(text: &str) -> Option<Host> {
-        let bare = text
-            .strip_prefix('[')
-            .and_then(|rest| rest.strip_suffix(']'));
+        let bare = text.strip_circumfix('[', ']');
         let text = bare.filter(|it| it.contains(':')).unwrap_or(text);
         let scoped = link_local(text).map(|(ip, scope)| Host::LinkLocal(ip, scope));
         scoped.or_else(|| Host::parse(text))
@@ -173,7 +171,7 @@ impl fmt::Display for Host {
 }
 
 pub(crate) fn plain_name(name: &str) -> String {
-    name.strip_suffix('.').unwrap_or(name).to_ascii_lowercase()
+    name.trim_suffix('.').to_ascii_lowercase()
 }
 
 /// Returns whether `ip` can be the destination of a connection: it is not unspecified, multicast or
@@ -187,7 +185,7 @@ fn is_connectable(ip: IpAddr) -> bool {
 /// resolvers accept them. The last label must not be all digits, so that a mistyped IPv4 address is
 /// not taken for a name.
 fn is_host_name(text: &str) -> bool {
-    let text = text.strip_suffix('.').unwrap_or(text);
+    let text = text.trim_suffix('.');
     let is_label = |label: &str| {
         (1..=63).contains(&label.len())
             && !label.starts_with('-')
@@ -547,8 +545,8 @@ impl HostPattern {
         if text == "*" {
             return Some(HostPattern(text.to_owned()));
         }
-        let text = text.strip_suffix('.').unwrap_or(text);
-        let name = text.strip_prefix("*.").unwrap_or(text);
+        let text = text.trim_suffix('.');
+        let name = text.trim_prefix("*.");
         is_host_name(name).then(|| HostPattern(text.to_ascii_lowercase()))
     }
 

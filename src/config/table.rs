@@ -78,7 +78,7 @@ impl<'a> Table<'a> {
     /// Returns the elements of a key's array, or its single value. Reports no problems.
     pub fn elements_of(&self, name: &str) -> Vec<Entry<'a>> {
         let elements = |entry: Entry<'a>| entry.elements().unwrap_or_else(|| vec![entry]);
-        self.get(name).map(elements).unwrap_or_default()
+        self.get(name).map_or_default(elements)
     }
 
     /// Reports an error at the value of a key, if the key is set.

@@ -137,7 +137,7 @@ pub(super) fn not_utf8(bytes: &[u8]) -> EncodingError {
 
 /// Returns the line and column just past the end of `text`, both counted from 1.
 fn end_of(text: &str) -> (usize, usize) {
-    let text = text.strip_prefix(BYTE_ORDER_MARK).unwrap_or(text);
+    let text = text.trim_prefix(BYTE_ORDER_MARK);
     let line_start = text.rfind('\n').map_or(0, |at| at + 1);
     let line = 1 + text.matches('\n').count();
     (line, 1 + text[line_start..].chars().count())

@@ -219,7 +219,7 @@ fn suggested_variable(name: &str, known: &[&str]) -> Option<String> {
         return Some(quoted(&[near]));
     }
     let plain = normalized(name);
-    let similar = names_with_part(plain.strip_prefix("tcpffee_").unwrap_or(&plain), known);
+    let similar = names_with_part(plain.trim_prefix("tcpffee_"), known);
     (!similar.is_empty()).then(|| quoted(&similar))
 }
 

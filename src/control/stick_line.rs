@@ -105,11 +105,7 @@ fn fields(line: &str) -> Vec<&str> {
         .trim_end_matches(separators)
         .split(separators)
         .filter(|it| !it.is_empty() || separators[0] != ' ');
-    let unquoted = fields.map(|it| {
-        it.strip_prefix('"')
-            .and_then(|it| it.strip_suffix('"'))
-            .unwrap_or(it)
-    });
+    let unquoted = fields.map(|it| it.strip_circumfix('"', '"').unwrap_or(it));
     // Stop at a comment, or after four fields, which is enough to detect a line with too many.
     unquoted
         .take_while(|it| !it.starts_with('#'))

@@ -123,7 +123,7 @@ impl Write for Text {
 fn printable(raw: &[u8]) -> Vec<u8> {
     let cut = raw.len() > MAX_LINE_BYTES;
     let raw = &raw[..raw.len().min(MAX_LINE_BYTES)];
-    let raw = raw.strip_suffix(b"\n").unwrap_or(raw);
+    let raw = raw.trim_suffix(b"\n");
     let mut line = Vec::with_capacity(raw.len() + 1);
     for &byte in raw {
         match byte {

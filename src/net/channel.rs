@@ -243,10 +243,8 @@ fn read(mut from: impl Read, length: usize) -> io::Result<Vec<u8>> {
 }
 
 fn check([json, bytes, descriptors]: [usize; 3]) -> io::Result<()> {
-    match json.max(bytes) <= MAX_BYTES && descriptors <= MAX_DESCRIPTORS {
-        true => Ok(()),
-        false => Err(invalid("a message is too large")),
-    }
+    (json.max(bytes) <= MAX_BYTES && descriptors <= MAX_DESCRIPTORS)
+        .ok_or_else(|| invalid("a message is too large"))
 }
 
 /// Creates the `InvalidData` error for a malformed or unexpected message.

@@ -107,7 +107,7 @@ impl KeyParts<'_> {
             (None, Some(_)) => KeyRef::without_address(message).ip.in_service(service),
             (None, None) => ClientIp::of_service(service, 0),
         };
-        let octets = self.address.map(ClientIp::octets).unwrap_or_default();
+        let octets = self.address.map_or_default(ClientIp::octets);
         let (flag, address) = match self.address.map(ClientIp::ipv4_octets) {
             Some(Some(_)) => (IPV4, &octets[12..]),
             Some(None) => (IPV6, &octets[..]),

@@ -277,7 +277,7 @@ impl<'a> Starting<'a> {
             &proxy.generation(),
         );
         let mut mode = self.mode.start(self.parts, clock)?;
-        let stored = mode.cluster().map(|it| it.stored_index).unwrap_or_default();
+        let stored = mode.cluster().map_or_default(|it| it.stored_index);
         let failover = Failover::new(
             mode.table_reader(),
             start.environment.key_type,

@@ -65,7 +65,7 @@ pub fn lock_file_path(path: &Path) -> PathBuf {
 /// Returns the folder that contains `path`, or `.` for a bare file name.
 pub fn directory(path: &Path) -> &Path {
     match path.parent() {
-        Some(parent) if !parent.as_os_str().is_empty() => parent,
+        Some(parent) if !parent.is_empty() => parent,
         _ => Path::new("."),
     }
 }

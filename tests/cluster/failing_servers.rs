@@ -33,7 +33,7 @@ fn set_reachable(cluster: &TestCluster, nodes: &[usize], group: u32, is_reachabl
 
 fn page(cluster: &TestCluster, node: usize, path: &str) -> serde_json::Value {
     let answer = api::get(cluster.node(node).host(), node, &format!("/api/v1/{path}"));
-    answer.map(|(_, page)| page).unwrap_or_default()
+    answer.map_or_default(|(_, page)| page)
 }
 
 fn wait_everybody_at(cluster: &TestCluster, nodes: &[usize], group: u32) {

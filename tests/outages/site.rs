@@ -148,7 +148,7 @@ impl Machine {
         };
         self.programs.push(self.host.run(move || match row.rival {
             Rival::Haproxy(parts) => {
-                let target = row.server_port.map(|it| format!(":{it}")).unwrap_or_default();
+                let target = row.server_port.map_or_default(|it| format!(":{it}"));
                 let config = format!(
                     "global\nnbthread 1\nmaxconn 1000\ndefaults\nmode tcp\ntimeout connect 5s\n\
                      timeout client 1h\ntimeout server 1h\nlisten test\nbind :{port}\nbalance roundrobin\n\

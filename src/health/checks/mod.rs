@@ -487,7 +487,7 @@ impl CheckedGroup {
                 "its address has left the name of discover".to_owned(),
             );
         }
-        (worst.0, worst.1.map(Check::reason).unwrap_or_default())
+        (worst.0, worst.1.map_or_default(Check::reason))
     }
 
     /// Publishes this node's own observations to the proxy: whether the first check has passed,

@@ -127,7 +127,7 @@ impl Checks {
             is_ignored: false,
             probe,
             streak,
-            history: known.map(|known| known.history.clone()).unwrap_or_default(),
+            history: known.map_or_default(|known| known.history.clone()),
             first: known.map_or(FirstCheck::Running, |known| known.first),
             addresses: known.and_then(|known| known.addresses.clone()),
             unreachable_since: known.and_then(|known| known.unreachable_since),
@@ -135,14 +135,11 @@ impl Checks {
             changed_at: known.map_or_else(Default::default, |known| known.changed_at),
             failed: known.and_then(|known| known.failed),
             got_wrong_answer: known.is_some_and(|known| known.got_wrong_answer),
-            last_runs: known
-                .map(|known| known.last_runs.clone())
-                .unwrap_or_default(),
+            last_runs: known.map_or_default(|known| known.last_runs.clone()),
             latest_run: known
                 .filter(|known| known.key == key)
-                .map(|known| known.latest_run.clone())
-                .unwrap_or_default(),
-            reason: known.map(|known| known.reason.clone()).unwrap_or_default(),
+                .map_or_default(|known| known.latest_run.clone()),
+            reason: known.map_or_default(|known| known.reason.clone()),
         }
     }
 

@@ -146,5 +146,5 @@ impl<'m> Field<'m> {
 }
 
 fn require(holds: bool) -> Result<()> {
-    holds.then_some(()).ok_or(Missing::None)
+    holds.ok_or(Missing::None)
 }

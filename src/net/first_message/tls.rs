@@ -23,7 +23,7 @@ pub(super) fn server_name(message: &[u8]) -> Result<Vec<u8>> {
         }
     };
     match name_in(&hello) {
-        Ok(name) => Ok(name.strip_suffix(b".").unwrap_or(name).to_ascii_lowercase()),
+        Ok(name) => Ok(name.trim_suffix(b".").to_ascii_lowercase()),
         Err(Missing::NeedMore) => Err(end),
         Err(Missing::None) => Err(Missing::None),
     }

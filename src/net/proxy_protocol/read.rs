@@ -232,10 +232,7 @@ fn verify(
     let [kind, high, low, stated @ ..] = *tlv;
     let blank = [kind, high, low, 0, 0, 0, 0];
     let sum = crc32c::of(&[fixed, addresses, ahead, &blank, behind]);
-    match u32::from_be_bytes(stated) == sum {
-        true => Ok(()),
-        false => Err(Malformed::Checksum),
-    }
+    (u32::from_be_bytes(stated) == sum).ok_or(Malformed::Checksum)
 }
 
 impl Header {

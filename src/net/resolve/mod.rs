@@ -199,7 +199,7 @@ impl Resolver {
 
     /// Returns the addresses that are known for `host` now, without waiting for a look-up.
     pub(crate) fn addresses_of(&self, host: &str) -> Vec<IpAddr> {
-        self.get(host).map(|it| it.addresses()).unwrap_or_default()
+        self.get(host).map_or_default(|it| it.addresses())
     }
 
     /// Works like [`Resolver::get`], but a new name starts with the addresses `known` from another

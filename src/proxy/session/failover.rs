@@ -141,11 +141,7 @@ impl<T: Transport> Session<T> {
         match attempt.blame(fault, upstream.client.is_some()) {
             Blame::Target(error, end) => {
                 self.target_failed(cx, upstream, error);
-                if self.change_group(cx, end)? {
-                    Ok(())
-                } else {
-                    Err(end)
-                }
+                self.change_group(cx, end)?.ok_or(end)
             }
             Blame::NoPort(source) => {
                 let endpoint = &endpoint.clone();
@@ -162,9 +158,7 @@ impl<T: Transport> Session<T> {
                 if has_common_source {
                     upstream.target.state.note_no_local_port(cx.now);
                 }
-                self.change_group(cx, End::NoPort)?
-                    .then_some(())
-                    .ok_or(End::NoPort)
+                self.change_group(cx, End::NoPort)?.ok_or(End::NoPort)
             }
             Blame::ClientAddress => {
                 let address = attempt.address();
@@ -365,13 +359,7 @@ impl<T: Transport> Session<T> {
             Some(End::NotTransparent) => Err(self.refuse(cx, End::NotTransparent)),
             // The connect failed, and another connection of the client has meanwhile been assigned
             // to the same group. Retry that group.
-            Some(end) => {
-                if self.pause_before_retry(cx)? {
-                    Ok(())
-                } else {
-                    Err(end)
-                }
-            }
+            Some(end) => self.pause_before_retry(cx)?.ok_or(end),
             // The session tried to leave the queue of a full group, but its client may no longer be
             // moved.
             None => self.reroute(cx),

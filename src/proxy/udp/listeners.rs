@@ -299,7 +299,7 @@ fn read_errors(
         let local = SocketAddr::new(error.from.unwrap_or(port.address.ip()), port.address.port());
         let service = cx.generation.config.service_at(Protocol::Udp, local);
         let part = service.and_then(|it| Tag::part_at(it, local.port()));
-        let tag = part.map(|it| Tag::of(it, error.quoted)).unwrap_or_default();
+        let tag = part.map_or_default(|it| Tag::of(it, error.quoted));
         if let Some(id) = cx.udp_table.find((error.to, local, tag)) {
             sessions.step_udp(cx, id, |it, cx| it.client_unreachable(cx, error.error));
         }

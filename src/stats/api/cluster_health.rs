@@ -63,7 +63,7 @@ pub(super) fn warnings(raft: &Raft) -> Vec<String> {
         let others = conflicts.filter(|conflict| Some(&conflict.reason) != barred);
         warnings.extend(others.map(|conflict| {
             let host = conflict.host.as_ref();
-            let host = host.map(|host| format!(" ({host})")).unwrap_or_default();
+            let host = host.map_or_default(|host| format!(" ({host})"));
             format!("{name}, {}{host}: {}", conflict.node, conflict.reason)
         }));
     }

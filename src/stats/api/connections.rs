@@ -134,7 +134,7 @@ impl Statistics {
 pub(super) fn shown(session: OpenSession, proxy: &View) -> Connection {
     let groups = &proxy.generation().groups;
     let named = session.group.and_then(|id| proxy.group_name(id));
-    let (service, group_name) = named.map(|it| (it.service, it.name)).unwrap_or_default();
+    let (service, group_name) = named.map_or_default(|it| (it.service, it.name));
     Connection {
         client: canonical(session.client).to_string(),
         key: session.key.as_ref().to_string(),

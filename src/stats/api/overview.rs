@@ -328,7 +328,7 @@ impl Statistics {
 
     pub(super) fn saves(&self) -> Saves {
         let saves = self.sources.saves.as_ref();
-        let counts = saves.map(save::SaveStatus::counts).unwrap_or_default();
+        let counts = saves.map_or_default(save::SaveStatus::counts);
         Saves {
             succeeded: counts.saves,
             failed: counts.save_failures,

@@ -439,7 +439,7 @@ impl Member {
         let life = progress.and_then(|member| member.incarnation);
         let life = life.or(own.then_some(status.incarnation));
         let peer = status.peers.iter().find(|peer| peer.id == id);
-        let links = peer.map(|peer| links(peer, now)).unwrap_or_default();
+        let links = peer.map_or_default(|peer| links(peer, now));
         let is_open = |link: &Link| link.state == LinkState::Connected;
         let votes = status.voters.contains(&id);
         let conflict = status.conflicts.get(&id);

@@ -48,7 +48,7 @@ impl HostHeader<'_> {
                 None => (host, ""),
             },
         };
-        let name = name.strip_suffix('.').unwrap_or(name);
+        let name = name.trim_suffix('.');
         if !is_port(port) || !name.split('.').all(is_label) {
             HostHeader::Invalid
         } else if name.parse::<Ipv4Addr>().is_ok() || is_private(name) {

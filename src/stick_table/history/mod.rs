@@ -252,10 +252,7 @@ pub(super) fn arrived(key: KeyRef<'_>, group: StickId) {
 
 /// Returns the departures of the clients whose keys `is_wanted` accepts, newest first.
 pub(crate) fn find(is_wanted: impl Fn(KeyRef<'_>) -> bool) -> Vec<Departure> {
-    HISTORY
-        .get()
-        .map(|it| it.find(is_wanted))
-        .unwrap_or_default()
+    HISTORY.get().map_or_default(|it| it.find(is_wanted))
 }
 
 #[test]

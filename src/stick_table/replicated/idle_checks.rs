@@ -216,7 +216,7 @@ impl TableState {
             .evictable(among, &Visits::ANSWERED)
             .take(IDLE_CHECKS_AT_ONCE);
         self.start_idle_checks_early(next.collect(), now);
-        is_evicted.then_some(()).ok_or(Outcome::Fenced)
+        is_evicted.ok_or(Outcome::Fenced)
     }
 
     /// Evicts the stick if it is known to have no open connections. Returns whether the stick was

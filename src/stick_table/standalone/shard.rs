@@ -123,7 +123,7 @@ impl Shard {
         now: Millis,
     ) -> u32 {
         let free = self.store.get(self.store.next_slot());
-        let flags = free.map(|free| free.flags).unwrap_or_default();
+        let flags = free.map_or_default(|free| free.flags);
         let entry = Entry {
             ip: key.ip,
             slice: key.slice.map(|bytes| {

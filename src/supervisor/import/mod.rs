@@ -119,9 +119,7 @@ impl Supervisor {
             );
         }
         let cluster = self.mode.cluster().filter(|_| tally.moved > 0);
-        let silent = cluster
-            .map(|it| it.node().operators().silent_nodes())
-            .unwrap_or_default();
+        let silent = cluster.map_or_default(|it| it.node().operators().silent_nodes());
         tally
             .warnings
             .extend(self.unconfirmed_move_warnings(&silent));

@@ -33,7 +33,7 @@ pub enum Change {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ChangeError {
     /// This node is not the leader.
-    #[error("this node does not lead{}", .leader.map(|id| format!(", {id} does")).unwrap_or_default())]
+    #[error("this node does not lead{}", .leader.map_or_default(|id| format!(", {id} does")))]
     NotLeader {
         /// The current leader, or `None` if it is unknown.
         leader: Option<NodeId>,
@@ -173,10 +173,7 @@ impl Core {
                     && self.is_alive(*id, self.settings.election_min_ms)
         };
         let (responding, needed) = (next.voters().filter(responds).count(), next.majority());
-        match responding >= needed {
-            true => Ok(()),
-            false => Err(ChangeError::TooFewVoters { responding, needed }),
-        }
+        (responding >= needed).ok_or(ChangeError::TooFewVoters { responding, needed })
     }
 
     fn is_alive(&self, id: NodeId, timeout_ms: u64) -> bool {

@@ -124,7 +124,7 @@ pub enum Role {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ProposeError {
     /// This node is not the leader.
-    #[error("this node does not lead{}", .leader.map(|id| format!(", {id} does")).unwrap_or_default())]
+    #[error("this node does not lead{}", .leader.map_or_default(|id| format!(", {id} does")))]
     NotLeader {
         /// The current leader, or `None` if it is unknown.
         leader: Option<NodeId>,

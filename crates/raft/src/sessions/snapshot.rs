@@ -174,9 +174,5 @@ impl Session {
 }
 
 fn check(holds: bool, what: &'static str) -> Result<(), SessionsError> {
-    if holds {
-        Ok(())
-    } else {
-        Err(SessionsError::Contradiction(what))
-    }
+    holds.ok_or(SessionsError::Contradiction(what))
 }

@@ -84,11 +84,11 @@ impl Files for SystemFiles {
     type Lock = FileLock;
 
     fn create_folder(&self, path: &Path) -> io::Result<()> {
-        if path.as_os_str().is_empty() || path.is_dir() {
+        if path.is_empty() || path.is_dir() {
             return Ok(());
         }
         let parent = match path.parent() {
-            Some(parent) if !parent.as_os_str().is_empty() => parent,
+            Some(parent) if !parent.is_empty() => parent,
             _ => Path::new("."),
         };
         self.create_folder(parent)?;

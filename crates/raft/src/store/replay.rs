@@ -208,7 +208,7 @@ impl ReplayedLog {
         snapshot: Option<SnapshotMeta>,
         snapshot_path: impl FnOnce(Position) -> PathBuf,
     ) -> Result<(Recovered, Option<SnapshotMeta>), StoreError> {
-        let last = snapshot.as_ref().map(|meta| meta.last).unwrap_or_default();
+        let last = snapshot.as_ref().map_or_default(|meta| meta.last);
         if let Some(reset) = self.reset.filter(|reset| reset.index > last.index) {
             return Err(StoreError::Missing {
                 path: snapshot_path(reset),

@@ -512,7 +512,7 @@ impl Transport for Tcp {
     fn server_state(session: &Session<Tcp>, _: Millis) -> PeerState {
         let target = session.target.as_ref().filter(|target| !target.is_unix);
         let info = target.and_then(|target| sys::tcp_info(&target.socket).ok());
-        info.as_ref().map(PeerState::from).unwrap_or_default()
+        info.as_ref().map_or_default(PeerState::from)
     }
 
     fn final_end(session: &Session<Tcp>, end: End) -> End {

@@ -118,11 +118,7 @@ impl Session<Tcp> {
             .target
             .as_mut()
             .is_none_or(|target| watch(target, Subject::Target(self.id)));
-        if client && target {
-            Ok(())
-        } else {
-            Err(End::LocalError)
-        }
+        (client && target).ok_or(End::LocalError)
     }
 
     /// Handles the timer of a relaying connection: enables keep-alive when due, applies the

@@ -250,10 +250,7 @@ impl Session<Udp> {
         for report in (0..count).filter_map(|at| receiver.icmp_error(at)) {
             has_errors = true;
             client.server.error.get_or_insert((report.error, cx.now));
-            let quoted = report
-                .quoted
-                .strip_prefix(&header[..])
-                .unwrap_or(report.quoted);
+            let quoted = report.quoted.trim_prefix(&header[..]);
             // Skip an error that quotes only the PROXY protocol header. The header may have been a
             // separate datagram, which matches none of the client's datagrams.
             if !(has_header && quoted.is_empty())

@@ -145,11 +145,7 @@ impl<'g> Question<'g> {
         error: impl FnOnce() -> String,
     ) -> Result<(), String> {
         self.services.retain(|it| fits(&it.config));
-        if self.services.is_empty() {
-            Err(error())
-        } else {
-            Ok(())
-        }
+        (!self.services.is_empty()).ok_or_else(error)
     }
 
     pub fn has_port(&self, port: Port) -> bool {

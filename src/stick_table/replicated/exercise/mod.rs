@@ -156,6 +156,6 @@ fn exceed_snapshot_limit(mut snapshot: Vec<u8>, limit: u32, more: u64, follows: 
     snapshot.put_u32_le(limit.saturating_add(more as u32));
     snapshot.put_slice(follows);
     let error = Node::new().restore(&snapshot).err();
-    let text = error.map(|error| error.to_string()).unwrap_or_default();
+    let text = error.map_or_default(|error| error.to_string());
     assert!(text.contains("longer than allowed"), "{text:?}");
 }

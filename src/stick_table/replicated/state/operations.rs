@@ -252,10 +252,7 @@ impl TableState {
             return Err(Outcome::Full);
         }
         if !visits.is_answered() {
-            return self
-                .may_exceed_limit(service)
-                .then_some(())
-                .ok_or(Outcome::Fenced);
+            return self.may_exceed_limit(service).ok_or(Outcome::Fenced);
         }
         if !is_full {
             return Ok(());

@@ -270,7 +270,7 @@ impl DiskState {
         for path in moved {
             let id = self.folders.remove(&path).expect("listed just now");
             let below = path.strip_prefix(from).expect("filtered by it");
-            let path = match below.as_os_str().is_empty() {
+            let path = match below.is_empty() {
                 true => to.to_owned(),
                 false => to.join(below),
             };
@@ -424,6 +424,5 @@ fn folder_of(path: &Path) -> &Path {
 
 fn name_of(path: &Path) -> String {
     path.file_name()
-        .map(|name| name.to_string_lossy().into_owned())
-        .unwrap_or_default()
+        .map_or_default(|name| name.to_string_lossy().into_owned())
 }

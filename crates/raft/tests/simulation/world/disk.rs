@@ -123,10 +123,7 @@ impl Disk {
             writer.write(piece).map_err(words)?;
         }
         let finished = writer.finish().map_err(words)?;
-        match finished == *meta {
-            true => Ok(()),
-            false => Err(format!("{finished:?} instead of {meta:?}")),
-        }
+        (finished == *meta).ok_or_else(|| format!("{finished:?} instead of {meta:?}"))
     }
 
     /// Stores a chunk of a received snapshot. Returns how many bytes are there.

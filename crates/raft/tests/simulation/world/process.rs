@@ -104,8 +104,7 @@ impl World {
         let state = node
             .process
             .as_ref()
-            .map(|process| process.state)
-            .unwrap_or_default();
+            .map_or_default(|process| process.state);
         ensure(
             (state.term, state.vote) == (promised.term, promised.vote),
             "term and vote survive a restart",
