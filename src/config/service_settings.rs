@@ -141,7 +141,9 @@ settings! {
         /// the timeout, and so does an upgrade.
         idle_timeout_scope: IdleScope =
             Choice(IdleScope::WORDS), Toml(r#""connection""#), r#""client""#, Live;
-        /// Close a half-closed connection after this long without data.
+        /// Close a connection after this long without data, once one side has closed or reset it.
+        ///
+        /// The other side has this long to read the remaining bytes, or loses them.
         half_closed_timeout: Duration = seconds(1, YEAR_MS), Toml("3600"), "60", NewConnections;
         /// End a UDP session after this long without a datagram in either direction.
         ///

@@ -1,5 +1,8 @@
 //! Recognises targets that are the proxy's own listeners. Connecting to such a target would create
 //! an endless loop.
+//!
+//! A proxy that listens on all addresses can still loop, if the addresses of several servers move
+//! onto its host at once. A specific `bind_addr` prevents that.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;

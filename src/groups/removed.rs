@@ -1,5 +1,9 @@
 //! Remembers the removed groups. Commands use the list to find the connections and the order that such
 //! a group has left, and to avoid hitting another service's group with the same short name.
+//!
+//! A restart forgets the removed groups, except those that have an order with `--keep`. The name of
+//! a forgotten group can mean another service's group, and `drain --wait` overlooks its connections
+//! on other nodes.
 
 use std::collections::HashSet;
 use std::sync::Mutex;

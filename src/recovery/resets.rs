@@ -3,6 +3,9 @@
 //! This host sends a SYN with the addresses and ports of a lost connection. The peer answers with an ACK,
 //! and this host's kernel answers that with a valid reset (RFC 9293, section 3.5.1). If this host has a
 //! connection with those addresses and ports, the kernel refuses to send the SYN.
+//!
+//! A server may limit the rate of these ACKs (`net.ipv4.tcp_challenge_ack_limit`), and then keeps
+//! some dead connections.
 
 use std::net::IpAddr;
 use std::sync::atomic::Ordering;

@@ -1,4 +1,7 @@
 //! Reports what keeps a group from coming back into service, for `tcpffee enable --wait`.
+//!
+//! The wait fails if the group is renamed in a cluster, or is removed, as when a restarting server
+//! leaves DNS. The operator then repeats the command.
 
 use serde::{Deserialize, Serialize};
 

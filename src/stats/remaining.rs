@@ -1,5 +1,8 @@
 //! Counts the clients that a group still has in the whole cluster, and the connections that other
 //! groups have to its machine, for `tcpffee drain --wait`.
+//!
+//! A node that has been removed from the cluster reports nothing. So this count, like `sticks
+//! move`, overlooks the connections that such a node still has.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

@@ -1,4 +1,7 @@
 //! Stops the process: open connections get `shutdown_grace` to end, then the state is saved.
+//!
+//! If all nodes of a cluster stop at once, sticks still age during that time, although their
+//! clients are refused. So `shutdown_grace` should be far below `expiration`.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;

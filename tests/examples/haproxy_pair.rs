@@ -1,4 +1,4 @@
-//! The last step of "A pair of HAProxy machines" in docs/MIGRATING.md: keepalived gets tcpffee's file.
+//! Step 5 of "A pair of HAProxy machines" in docs/MIGRATING.md: keepalived gets tcpffee's file.
 
 use std::time::Duration;
 

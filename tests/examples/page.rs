@@ -58,6 +58,11 @@ pub const ELSEWHERE: &[(&str, &str, &str)] = &[
     ),
     (
         MIGRATING,
+        "# After: /etc/tcpffee/tcpffee.toml, in place of two sections",
+        HAPROXY,
+    ),
+    (
+        MIGRATING,
         "# Before: /etc/haproxy/haproxy.cfg, the same on three nodes",
         "tests/cluster/migrating.rs",
     ),

@@ -3,7 +3,7 @@
 use std::io::{Read, Write};
 use std::net::Ipv4Addr;
 use std::sync::{Arc, Mutex};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use super::backend::Conn;
 use super::{Backend, Proxy, eventually};
@@ -29,6 +29,7 @@ struct ServerState {
     /// The result after the script.
     is_healthy: bool,
     checks: Vec<Instant>,
+    delay: Duration,
 }
 
 impl HealthServer {
@@ -56,6 +57,11 @@ impl HealthServer {
         let mut state = self.state.lock().unwrap();
         state.script.clear();
         state.is_healthy = is_healthy;
+    }
+
+    /// Takes this long for each answer from now on.
+    pub fn set_delay(&self, delay: Duration) {
+        self.state.lock().unwrap().delay = delay;
     }
 
     /// Answers the next checks as in `script`, `+` for 200 and `-` for 503, and later ones with
@@ -92,11 +98,12 @@ fn answer(conn: &Conn, state: &Mutex<ServerState>) {
             Err(_) => return,
         }
     }
-    let is_healthy = {
+    let (is_healthy, delay) = {
         let mut state = state.lock().unwrap();
         state.checks.push(Instant::now());
-        state.script.pop().unwrap_or(state.is_healthy)
+        (state.script.pop().unwrap_or(state.is_healthy), state.delay)
     };
+    std::thread::sleep(delay);
     let status = if is_healthy { "200 OK" } else { "503 Unwell" };
     let text = format!("HTTP/1.1 {status}\r\nContent-Length: 0\r\n\r\n");
     let _ = (&*conn.stream).write_all(text.as_bytes());

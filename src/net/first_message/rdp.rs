@@ -1,5 +1,8 @@
 //! Extracts the cookie from an RDP connection request (MS-RDPBCGR, section 2.2.1.1). The cookie
 //! contains a user name or a connection broker's routing token.
+//!
+//! Microsoft's clients 5.1 to 8.0 cut the user name to nine characters (note on section 3.2.5.3.1),
+//! so `EXAMPLE\alice` and `EXAMPLE\anna` share one key.
 
 use std::net::SocketAddr;
 

@@ -8,6 +8,9 @@
 //! A DNS cache repeats one answer, so repeated queries prove nothing. A cache is detected when
 //! addresses that had disappeared come back in place of others. From then on, only changed answers
 //! are counted.
+//!
+//! A real swap, in which a former address returns just as another leaves, looks like a cache too.
+//! It then takes 80 to 110 s to notice that a server has left DNS.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

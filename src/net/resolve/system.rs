@@ -1,4 +1,7 @@
 //! Looks up host names with the system's resolver (`getaddrinfo`).
+//!
+//! For an alias, or after a restart, a failing search domain hides that a name was removed. Only
+//! six search domains are tested, so a seventh hides an outage.
 
 use std::io::{self, ErrorKind};
 use std::net::IpAddr;

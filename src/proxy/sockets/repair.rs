@@ -499,7 +499,8 @@ fn fill(socket: &OwnedFd, queue: c_int, mut bytes: &[u8], buffer_bytes: usize) -
 /// Sets the size of the buffer of a socket's receive or send queue.
 ///
 /// The forcing options need the host's CAP_NET_ADMIN, which an unprivileged container lacks. There the
-/// plain options are used, which `net.core.rmem_max` and `net.core.wmem_max` limit.
+/// plain options are used, which `net.core.rmem_max` and `net.core.wmem_max` limit. An evacuation then
+/// resets a very fast transfer that has more unacknowledged bytes, or before Linux 5.14 unread bytes.
 fn set_buffer_size(socket: &OwnedFd, queue: c_int, bytes: usize) -> io::Result<()> {
     let set = |option, value| set_int(socket, SOL_SOCKET, option, value);
     // Pass half the size, because the kernel doubles the value.

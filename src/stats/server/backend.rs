@@ -138,7 +138,8 @@ fn await_threads(server: &tiny_http::Server, streams: &[UnixStream]) -> io::Resu
 }
 
 /// Lowers the calling thread's scheduling priority below that of the proxy's workers. A failure is
-/// ignored.
+/// ignored: the packaged unit forbids the call, unless a drop-in has `SystemCallFilter=setpriority`.
+/// Large API queries can then delay clients on a busy machine.
 pub fn lower_priority() {
     const NICENESS: i32 = 5;
     let usual = getpriority_process(Some(getpid()));

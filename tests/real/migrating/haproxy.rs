@@ -11,6 +11,7 @@ const BEFORE: &str = "# Before: /etc/haproxy/haproxy.cfg";
 const AFTER: &str = "# After: /etc/tcpffee/tcpffee.toml, in place of stick on src";
 const CHECK_BEFORE: &str = "# Before: /etc/haproxy/haproxy.cfg with an HTTP check";
 const CHECK_AFTER: &str = "# After: /etc/tcpffee/tcpffee.toml with an HTTP check";
+const SECTIONS_AFTER: &str = "# After: /etc/tcpffee/tcpffee.toml, in place of two sections";
 /// Several times the shortened expiration.
 const A_WHILE: Duration = Duration::from_secs(4);
 
@@ -139,6 +140,27 @@ fn a_server_that_answers_503_loses_its_connections_with_haproxy_and_here() {
         alder.set_well(true);
         let _proxy = tcpffee(CHECK_AFTER);
         assert_cut_and_moved(&alder);
+    });
+}
+
+#[test]
+#[ignore = "needs root"]
+fn two_sections_keep_one_server_and_two_checks_tell_a_busy_server_from_a_dead_one() {
+    in_guide(&[], || {
+        let mut servers = servers();
+        let pages = ["alder", "birch", "cedar"].map(|it| HealthServer::start_at(place(it), 8080));
+        for page in &pages {
+            page.set_delay(Duration::from_millis(1_500));
+        }
+        let proxy = tcpffee(SECTIONS_AFTER);
+        for page in &pages {
+            eventually("the slow check has run again", || page.count() >= 2);
+        }
+        let status = proxy.subcommand(&["status"]).text;
+        assert_eq!(status.matches("  Up  ").count(), 3, "{status}");
+        assert_spread(&PORTS[..2]);
+        // Alder's health page still answers, so only the second check can take it out.
+        assert_leaves(&mut servers, &PORTS[..2]);
     });
 }
 

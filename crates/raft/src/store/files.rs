@@ -1,5 +1,8 @@
 //! The store's interface to the file system. Tests replace the real file system by a simulated disk
 //! that fails and loses data (`memory_disk`).
+//!
+//! Btrfs and ZFS need free space even to overwrite reserved blocks, so a store cannot open on such
+//! a disk while it is full.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;

@@ -11,6 +11,13 @@
 //! they stay valid for one `expiration`, like the sticks of a saved table after a crash. After that
 //! they have *lapsed*. Each service lapses after its own `expiration`. That time does not count
 //! while the replica follows a log in which other nodes renew the sticks.
+//!
+//! In a pair, a client can change servers twice. If the standby loses both the active node and one
+//! server for about a minute, it gives that server's clients another server. They move back after
+//! the absence, because their old connections are still open on the active node.
+//!
+//! During an absence, a crash, restart or upgrade can undo a `tcpffee sticks` command, and another
+//! node can restore a removed stick. An upgrade or a change in DNS can also move clients.
 
 mod claims; // adds the fallback table's clients to the log when a leader is back
 mod conflicts; // asks other nodes whether they still serve a client that this node has moved

@@ -1,5 +1,8 @@
 //! Gives up a new stick whose server hangs up on all its connections, or reports that the stick is
 //! tolerated. [`HangUp`] has the rules.
+//!
+//! A restart or upgrade forgets which sticks were kept for servers that confirm by closing, also on
+//! a standalone node. If such a server never starts, its clients stay while they keep trying.
 
 use super::Lookups;
 use crate::stick_table::replicated::node::proposals::{Purpose, QueuedOp};
