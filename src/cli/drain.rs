@@ -82,10 +82,13 @@ struct Watch<'p> {
     host: Option<(String, Machine)>,
 }
 
+/// The subject of a line `is empty`, such as `group birch`, and its warnings.
+type Emptied = (String, Vec<String>);
+
 /// The result of one poll.
 enum Progress {
-    /// Everything is empty. Each entry has a subject, such as `group birch`, and its warnings.
-    Empty(Vec<(String, Vec<String>)>),
+    /// Everything is empty.
+    Empty(Vec<Emptied>),
     /// The first group, or else the machine, that still has clients.
     Busy(Busy),
     UpAgain(String),
@@ -128,10 +131,7 @@ impl Watch<'_> {
 
     /// Returns the content of [`Progress::Empty`]. If the wait times out, or a group is Up again,
     /// prints the error and returns `None`.
-    fn await_empty(
-        &mut self,
-        wait: &mut Wait,
-    ) -> Result<Option<Vec<(String, Vec<String>)>>, Failure> {
+    fn await_empty(&mut self, wait: &mut Wait) -> Result<Option<Vec<Emptied>>, Failure> {
         let (mut progress, mut busy) = (Some(self.poll()?), Busy::default());
         let (mut was_empty, mut has_advised) = (false, false);
         loop {

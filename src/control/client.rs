@@ -94,14 +94,14 @@ pub(crate) enum RequestError {
         /// The PID of the process, if its PID file has one.
         pid: Option<u32>,
         /// The command that was sent.
-        command: Command,
+        command: Box<Command>,
         /// A description of why the connection ended, for the error message.
         reason: String,
     },
     /// The process is stopped or hangs, and responds to no request at all.
     #[error(
         "tcpffee{} does not answer: {state}{}",
-        with_pid(*.pid), still_pending(.sent.as_ref())
+        with_pid(*.pid), still_pending(.sent.as_deref())
     )]
     Hung {
         /// The PID of the process, if its PID file has one.
@@ -109,7 +109,7 @@ pub(crate) enum RequestError {
         /// A description of the process's state according to `/proc`, for the error message.
         state: String,
         /// The command that was already sent to the process, or `None` if nothing was sent.
-        sent: Option<Command>,
+        sent: Option<Box<Command>>,
     },
     /// The process does not hang, because it responds to test requests. But it did not finish the
     /// command in time.
@@ -119,7 +119,7 @@ pub(crate) enum RequestError {
         /// The PID of the process, if its PID file has one.
         pid: Option<u32>,
         /// The command that was sent.
-        command: Command,
+        command: Box<Command>,
         /// How long the client waited for the response.
         limit: Duration,
     },
@@ -270,7 +270,7 @@ fn await_response(
     let deadline = limit.map(|limit| Instant::now() + limit);
     let cut_off = |reason| RequestError::CutOff {
         pid,
-        command: command.clone(),
+        command: Box::new(command.clone()),
         reason,
     };
     let mut lines = Lines::new(stream, MAX_RESPONSE_BYTES);
@@ -286,13 +286,13 @@ fn await_response(
                     return Err(RequestError::Hung {
                         pid,
                         state: process_state(pid),
-                        sent: Some(command.clone()),
+                        sent: Some(Box::new(command.clone())),
                     });
                 }
                 if let Some(limit) = limit
                     && deadline.is_some_and(|deadline| Instant::now() >= deadline)
                 {
-                    let command = command.clone();
+                    let command = Box::new(command.clone());
                     return Err(RequestError::TimedOut {
                         pid,
                         command,

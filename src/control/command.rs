@@ -140,17 +140,23 @@ impl std::fmt::Display for Command {
         match self {
             Command::Log { .. } => f.write_str("log"),
             Command::Order(order) => order.fmt(f),
-            Command::Query(query) => f.write_str(match query {
-                Query::Status => "status",
-                Query::Sticks(_) => "sticks",
-                Query::SticksExport { .. } => "sticks export",
-                Query::Connections { .. } => "connections",
-                Query::Remaining { .. } | Query::Neighbours { .. } => "drain --wait",
-                Query::Comeback { .. } => "enable --wait",
-                Query::Explain(_) => "explain",
-                Query::GroupsAt { .. } => "--host",
-            }),
+            Command::Query(query) => query.fmt(f),
         }
+    }
+}
+
+impl std::fmt::Display for Query {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            Query::Status => "status",
+            Query::Sticks(_) => "sticks",
+            Query::SticksExport { .. } => "sticks export",
+            Query::Connections { .. } => "connections",
+            Query::Remaining { .. } | Query::Neighbours { .. } => "drain --wait",
+            Query::Comeback { .. } => "enable --wait",
+            Query::Explain(_) => "explain",
+            Query::GroupsAt { .. } => "--host",
+        })
     }
 }
 

@@ -1,5 +1,5 @@
 use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
-use std::net::{IpAddr, Shutdown};
+use std::net::Shutdown;
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::sync::Arc;
@@ -592,7 +592,7 @@ fn a_process_that_answers_nothing_is_given_up_within_seconds() {
             &mut |_| (),
         )
         .unwrap_err();
-        std::assert_matches!(&error, RequestError::Hung { sent: Some(sent), .. } if *sent == command);
+        std::assert_matches!(&error, RequestError::Hung { sent: Some(sent), .. } if **sent == command);
         let text = error.to_string();
         assert!(text.contains("does not answer: it is hung"), "{text}");
         assert!(

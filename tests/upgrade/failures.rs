@@ -3,8 +3,6 @@
 use std::net::{TcpListener, TcpStream};
 use std::path::Path;
 
-use serde_json::Value;
-
 use crate::support::proxy::{CommandOutput, binary};
 use crate::support::{Fleet, Proxy, client, eventually, http};
 use crate::upgrade::mediator::{Mediator, install_script};

@@ -153,11 +153,8 @@ fn two_sections_keep_one_server_and_two_checks_tell_a_busy_server_from_a_dead_on
             page.set_delay(Duration::from_millis(1_500));
         }
         let proxy = tcpffee(SECTIONS_AFTER);
-        for page in &pages {
-            eventually("the slow check has run again", || page.count() >= 2);
-        }
-        let status = proxy.subcommand(&["status"]).text;
-        assert_eq!(status.matches("  Up  ").count(), 3, "{status}");
+        let passes = proxy.subcommand(&["enable", "10.77.0.100", "--wait", "--timeout", "50"]);
+        assert_eq!(passes.code, 0, "{}", passes.text);
         assert_spread(&PORTS[..2]);
         // Alder's health page still answers, so only the second check can take it out.
         assert_leaves(&mut servers, &PORTS[..2]);
