@@ -96,14 +96,14 @@ fn only_an_unanswered_session_begins_again_with_a_header(mut site: Site) {
     stop(&mut site.cluster);
     site.cluster.start(&[1]);
     await_sessions(&site, 2);
-    sleep(Duration::from_secs(1)); // silence does not show that the server has forgotten a session
-
+    // Neither a keep-alive nor a wait for a slow answer shows that the server has forgotten a session.
+    remembered.send(ONE_WAY);
+    (0..2).for_each(|_| forgotten.send(ONE_WAY));
+    sleep(Duration::from_millis(1_200));
     remembered.send(b"second");
     assert_eq!(remembered.receive(), b"second");
-    assert_eq!(server.arrivals().pop().unwrap().0, sources[0]);
-    forgotten.send(ONE_WAY);
-    sleep(Duration::from_secs(1)); // the answer may only be slow
-    assert_eq!(server.arrivals().pop().unwrap().0, sources[1]);
+    assert_eq!(server.senders(), sources);
+
     eventually("the unanswered session gets a header", || {
         forgotten.send(ONE_WAY);
         let has_both = |it: &[u8]| it.starts_with(SIGNATURE) && it.ends_with(ONE_WAY);

@@ -172,6 +172,11 @@ impl Exchange {
         self.wait.map(|wait| wait.first)
     }
 
+    /// Returns the number of datagrams that were sent to the server.
+    pub fn sent(&self) -> u64 {
+        self.datagrams
+    }
+
     pub fn has_sent(&self) -> bool {
         self.datagrams > 0
     }

@@ -350,10 +350,12 @@ impl Server {
     /// need the PROXY protocol header again. Ask this only when the client sends again: a new socket
     /// would lose a slow answer for which the client still waits.
     fn seems_to_have_forgotten(&self, now: Millis) -> bool {
-        let has_waited = |since| since + TRIAL <= now;
+        /// How long the client must have waited for an answer.
+        const WAIT: Duration = Duration::from_secs(1);
         self.header == Header::Earlier
             && self.exchange.last_answer().is_none()
-            && self.exchange.waits_since().is_some_and(has_waited)
+            && self.exchange.sent() > 1 // a single datagram may be a keep-alive
+            && self.exchange.waits_since().is_some_and(|since| since + WAIT <= now)
     }
 
     /// Creates the state for a new server socket, with the header and response settings of the
