@@ -2,8 +2,8 @@
 //!
 //! 1. the number of a configured group;
 //! 2. a full name (`SERVICE/NAME`, or `NAME` at the top level), of a configured or else a removed group;
-//! 3. a short name, without the service, if only one group has it. Beside a configured group, a
-//!    removed one counts only while it has an order with `--keep`.
+//! 3. a short name, without the service, if only one configured or removed group has it. For a
+//!    command that acts on a server, a removed rival counts only while it has an order with `--keep`.
 
 use std::collections::HashSet;
 
@@ -31,20 +31,26 @@ impl Groups {
     /// # Errors
     /// Several groups have the name.
     pub(crate) fn resolve(&self, wanted: &str) -> Result<Named<'_>, String> {
-        self.resolve_among(wanted, |_| true)
+        self.resolve_among(wanted, |_| true, |it| !it.is_renamed)
     }
 
     /// Resolves a name for a command that acts on a server. If a removed group has only moved to
     /// another service, its name still means that server.
     pub(crate) fn resolve_server(&self, wanted: &str) -> Result<Named<'_>, String> {
-        self.resolve_among(wanted, GroupName::keeps_full_name)
+        self.resolve_among(
+            wanted,
+            GroupName::keeps_full_name,
+            GroupName::keeps_short_name,
+        )
     }
 
     /// Resolves `wanted`. A removed group keeps its full name only if `keeps_name` is true for it.
+    /// It keeps a configured group from using their common short name if `is_rival` is true for it.
     fn resolve_among(
         &self,
         wanted: &str,
         keeps_name: fn(&GroupName) -> bool,
+        is_rival: fn(&GroupName) -> bool,
     ) -> Result<Named<'_>, String> {
         let number = wanted.parse().ok();
         if let Some(group) = number.and_then(|it| self.get(GroupId(it))) {
@@ -62,7 +68,7 @@ impl Groups {
         {
             return Ok(Named::Removed(wanted.to_owned()));
         } else {
-            self.with_short_name(wanted)
+            self.with_short_name(wanted, is_rival)
         };
         match (&configured[..], &removed[..]) {
             ([], []) => Ok(number.map_or(Named::Unknown, Named::Number)),
@@ -73,13 +79,17 @@ impl Groups {
     }
 
     /// Returns the configured groups with this short name, and the full names of the removed ones.
-    fn with_short_name(&self, wanted: &str) -> (Vec<&Group>, Vec<String>) {
+    fn with_short_name(
+        &self,
+        wanted: &str,
+        is_rival: fn(&GroupName) -> bool,
+    ) -> (Vec<&Group>, Vec<String>) {
         let is_wanted = |name: &Option<String>| name.as_deref() == Some(wanted);
         let configured = Vec::from_iter(self.iter().filter(|it| is_wanted(&it.settings.name)));
         let mut seen = HashSet::<_>::from_iter(configured.iter().map(|it| it.settings.full_name()));
         let mut removed = self.removed.matching(|it| is_wanted(&it.name));
         removed.retain(|it| seen.insert(it.full()) && !it.is_renamed);
-        removed.retain(|it| configured.is_empty() || it.keeps_short_name());
+        removed.retain(|it| configured.is_empty() || is_rival(it));
         (
             configured,
             removed.iter().filter_map(GroupName::full).collect(),
@@ -118,7 +128,7 @@ impl Groups {
 
     /// Returns the error for a name that means no configured group.
     pub(crate) fn why_missing(&self, wanted: &str) -> String {
-        let (namesakes, _) = self.with_short_name(wanted);
+        let (namesakes, _) = self.with_short_name(wanted, |_| false);
         if namesakes.is_empty() {
             let all = listed(self.iter().map(Group::label), MAX_LISTED);
             return format!("there is no group {wanted:?}; groups are {all}");
