@@ -104,7 +104,8 @@ pub(super) fn check_files(table: &Table<'_>, config: &ServiceSettings) {
 }
 
 /// Warns if a service's own lists admit clients that the top level's lists reject. A service's
-/// setting replaces the top level's, but operators often expect it to be added.
+/// setting replaces the top level's, but operators often expect it to be added. The reverse holds
+/// for a service's own `allow`, which does not replace the top level's `allow_file`.
 pub(super) fn warn_of_replaced_lists(
     table: &Table<'_>,
     config: &ServiceSettings,
@@ -123,6 +124,15 @@ pub(super) fn warn_of_replaced_lists(
             && let Some(network) = top_deny.of_key(key).iter().find(gets_in)
         {
             entry.warn(format!("replaces the top level's {key}, so {network} may use this service; to keep it out, list it here too"));
+        }
+    }
+    let [list, file] = ALLOW_KEYS;
+    for (own, inherited, none) in [(list, file, r#""""#), (file, list, "[]")] {
+        if let Some(entry) = table.own(own).filter(|_| !allow.of_key(own).is_empty())
+            && table.own(inherited).is_none()
+            && let Some(network) = allow.of_key(inherited).iter().find(gets_in)
+        {
+            entry.warn(format!("adds to the top level's {inherited}, so {network} may use this service too; to prevent that, set {inherited} = {none} here, or else repeat the top level's value"));
         }
     }
     for key in ALLOW_KEYS {

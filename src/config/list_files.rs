@@ -21,7 +21,7 @@ const QUOTED_CHARACTERS: usize = 50;
 /// The value of `allow_file` or `deny_file`. Displays as `/etc/tcpffee/blocked.txt (2 networks)`.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct ListFile {
-    path: PathBuf,
+    pub path: PathBuf,
     /// The file's networks, sorted. So a file that only changes its order is the same file.
     pub list: NetworkList,
 }

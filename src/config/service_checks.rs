@@ -228,7 +228,7 @@ pub(super) fn networks(top: &Table<'_>, config: &ServiceSettings) {
         }
         if let Some(network) = networks.iter().find(|from| is_denied(from)) {
             entry.warn(format!(
-                "connections from {network} are reset, even with a valid header: deny covers it"
+                "connections from {network} are reset, even with a valid header: deny or deny_file covers it"
             ));
         }
     }

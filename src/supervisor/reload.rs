@@ -32,7 +32,9 @@ impl Supervisor {
         let orders = present_orders(&self.proxy.generation().groups);
         let stamp = self.config_path.as_deref().and_then(FileStamp::of);
         let result = self.try_reload();
-        self.statistics.file.note_read(stamp, &self.environment);
+        self.statistics
+            .file
+            .note_read(stamp, &self.proxy.generation().config, &self.environment);
         match result {
             Ok(Reloaded {
                 changes,

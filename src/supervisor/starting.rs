@@ -323,9 +323,11 @@ impl<'a> Starting<'a> {
             event_log: Arc::clone(&event_log),
             cluster: mode.cluster().map(Cluster::view),
         }));
-        statistics
-            .file
-            .note_read(start.config_stamp, &start.environment);
+        statistics.file.note_read(
+            start.config_stamp,
+            &proxy.generation().config,
+            &start.environment,
+        );
         statistics.take_peer_addresses_from(Arc::clone(&recovery));
         control.set_status_source(Arc::clone(&statistics) as _);
         let (watched, wakeups) = watched_loops.register_channel("supervisor");

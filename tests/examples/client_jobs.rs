@@ -131,7 +131,7 @@ fn the_log_leads_from_a_source_or_a_time_to_the_client(nodes: &Nodes) {
 
 /// Returns the commands that download `/run/list` as printed, and the setting that names the list.
 pub fn list_job() -> [String; 2] {
-    let [_, _, script, setting] = job("Block a client now");
+    let [_, _, setting, script] = job("Block a client now");
     let script = script.replace("https://lists.example.net/blocked.txt", "file:///run/list");
     let install = format!("cat >/run/job <<'END'\n{script}END\nchmod 755 /run/job");
     [install, setting]
@@ -140,22 +140,36 @@ pub fn list_job() -> [String; 2] {
 fn only_a_good_download_replaces_the_list(nodes: &Nodes) {
     let [install, setting] = list_job();
     for site in &nodes.sites {
-        site.run(format!("{install}\necho 127.0.0.5 >/run/list; /run/job"));
-    }
-    nodes.reload(&(setting + SERVICES));
-    for site in &nodes.sites {
+        let lines = format!("{setting}{SERVICES}");
+        site.machine.configure(&file(nodes.sites.len(), &lines));
+        let first = format!("{install}\necho '<p>404: not found</p>' >/run/list; /run/job");
+        assert!(!site.machine.shell(&first).is_success);
+        site.run("echo 127.0.0.5 >/run/list; /run/job");
         let served =
             || [5, 6].map(|last| [5280, 5281].map(|it| greet(site, loopback(last), it).is_some()));
         assert_eq!(served(), [[false; 2], [true; 2]]);
         let said = site.run("printf '127.0.0.6 ; new\\r\\n192.0.2.7/24' >/run/list; /run/job");
         assert!(said.contains("2 added and 1 removed"), "{said}");
         assert_eq!(served(), [[true; 2], [false; 2]]);
-        for failure in ["echo '<html>' >/run/list", ": >/run/list", "rm /run/list"] {
+        for failure in [
+            "echo '<p>404: not found</p>' >/run/list",
+            "echo '# 429: wait' >/run/list",
+            ": >/run/list",
+            "rm /run/list",
+        ] {
             let output = site.machine.shell(&format!("{failure}; /run/job"));
             assert!(!output.is_success, "{}", output.text);
             assert_eq!(served(), [[true; 2], [false; 2]]);
+            let status = site.run("tcpffee status");
+            assert!(!status.contains("reload"), "{status}");
             let said = site.run("tcpffee reload");
             assert!(said.contains("nothing has changed"), "{said}");
+        }
+        for (line, warning) in [("192.0.2.9", "in deny_file"), ("<p>", "restart would fail")] {
+            site.run(format!("echo '{line}' >/etc/tcpffee/blocked.txt"));
+            eventually("the status warns of the list", || {
+                site.run("tcpffee status").contains(warning)
+            });
         }
     }
 }

@@ -383,12 +383,12 @@ fn the_recipes_for_a_downloaded_list_and_for_the_journal_work_in_the_sandbox() {
     let [log, at_a_time] = job("Record which server each client had");
     let download = |client: u8| {
         machine.write("/run/list", &format!("{}\n", client_address(client)));
-        machine.ok("umask 077; sh -e /run/job");
+        machine.ok("umask 077; sh /run/job");
     };
     machine.ok(&install);
-    download(5);
     let file = "/etc/tcpffee/tcpffee.toml";
     machine.write(file, &(deny_file + &log + &machine.read(file)));
+    download(5);
     let served = || [5, 6].map(|client| machine.ask(client, 5280).is_ok());
     machine.ok("systemctl restart tcpffee");
     assert_eq!(served(), [false, true]);

@@ -95,6 +95,26 @@ fn services_share_one_copy_of_a_file_and_inherit_it_beside_their_own_list() {
 }
 
 #[test]
+fn an_inherited_allow_file_that_widens_a_service_gives_a_warning() {
+    let country = list("192.0.2.0/24");
+    let top = format!("expiration = 9\n{}", setting("allow_file", &country));
+    let warnings = |lines: &str| problems(&(top.clone() + &service(1, lines))).concat();
+    let narrow = "allow = '198.51.100.7'\n";
+    let warning = warnings(narrow);
+    assert!(
+        warning.contains("so 192.0.2.0/24 may use this service too"),
+        "{warning}"
+    );
+    for lines in [
+        String::new(),
+        narrow.to_owned() + &setting("allow_file", &country),
+        narrow.to_owned() + "allow_file = ''",
+    ] {
+        assert_eq!(warnings(&lines), "", "{lines}");
+    }
+}
+
+#[test]
 fn a_reload_reports_once_how_many_networks_came_and_went() {
     let blocked = list("");
     let text = file(&setting("deny_file", &blocked), "") + &service(1, "");

@@ -228,8 +228,7 @@ impl Statistics {
             warnings.push(format!("the last reload was refused: {first}{more}"));
         }
         let path = self.sources.config_path.as_ref();
-        warnings
-            .extend(path.and_then(|it| self.file.warning(it, || self.sources.proxy.generation())));
+        warnings.extend(path.and_then(|it| self.file.warning(it, self.sources.proxy.generation())));
         if let Some(error) = self.saves().last_error {
             warnings.push(format!("the last save of the stick table failed: {error}"));
         }

@@ -73,7 +73,7 @@ pub(super) fn about(end: End) -> Option<&'static str> {
             "see with `tcpffee status` which nodes are missing, and start them"
         }
         NodeRejected => "`tcpffee status` shows why the cluster does not accept this node",
-        Denied => "to let it in, change allow or deny, and reload",
+        Denied => "to let it in, change allow, deny or their files, and reload",
         ClientConnections => {
             "raise max_connections_per_client; if many users share this address, list it in unlimited_clients"
         }
