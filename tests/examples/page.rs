@@ -63,6 +63,11 @@ pub const ELSEWHERE: &[(&str, &str, &str)] = &[
     ),
     (
         MIGRATING,
+        "# After: a check in place of check-proto h2",
+        HAPROXY,
+    ),
+    (
+        MIGRATING,
         "# Before: /etc/haproxy/haproxy.cfg, the same on three nodes",
         "tests/cluster/migrating.rs",
     ),

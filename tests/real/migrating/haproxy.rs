@@ -161,6 +161,46 @@ fn two_sections_keep_one_server_and_two_checks_tell_a_busy_server_from_a_dead_on
     });
 }
 
+#[test]
+#[ignore = "needs haproxy and curl"]
+fn curl_checks_servers_that_speak_only_http_2() {
+    in_guide(&[HAPROXY[0], ("curl", "curl")], || {
+        let server = |name, status| {
+            let address = place(name);
+            format!(
+                "listen {name}\n bind {address}:5280 proto h2\n http-request return status {status}\n"
+            )
+        };
+        let defaults =
+            "defaults\n mode http\n timeout connect 5s\n timeout client 5s\n timeout server 5s\n";
+        let ready = format!("listen ready\n bind {BALANCER}:5281\n");
+        let text = [
+            defaults,
+            &ready,
+            &server("alder", 200),
+            &server("birch", 503),
+        ]
+        .concat();
+        let _servers = Haproxy::start(&text, &[5281]);
+        let top = format!(
+            "bind_addr = '{BALANCER}'\nports = 5280\nexpiration = 300\nservers = ['10.77.0.100', '10.77.0.101']\n"
+        );
+        let check = block("# After: a check in place of check-proto h2");
+        let proxy = tcpffee_with(
+            &format!("{top}{check}interval = 1\ntimeout = 1"),
+            &ProxyFiles::new(),
+        );
+        let passes = proxy.subcommand(&["enable", "10.77.0.100", "--wait", "--timeout", "50"]);
+        assert_eq!(passes.code, 0, "{}", passes.text);
+        eventually("the status has curl's error", || {
+            proxy
+                .subcommand(&["status"])
+                .text
+                .contains("returned error: 503")
+        });
+    });
+}
+
 /// The number of new clients that get two servers when they connect to two ports at once.
 fn torn_apart(clients: std::ops::Range<u32>) -> usize {
     let is_torn = |client: &u32| {
