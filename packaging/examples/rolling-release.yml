@@ -85,7 +85,7 @@
           ansible.builtin.shell: "{{ rebalance }} || echo 'cannot move the clients' >&2; {{ drain }} --wait --timeout 2"
           delegate_to: "{{ proxy }}"
           register: emptied
-          until: emptied is succeeded or 'do not stop' in emptied.stderr or 'is not empty' not in emptied.stderr
+          until: emptied is succeeded or emptied.stderr is search('do not stop|no group has a target') or 'is not empty' not in emptied.stderr
           retries: "{{ [release_drain_seconds | default(600) | int // 3, 1] | max }}"
           delay: 1
           changed_when: emptied.stdout is not match('0 clients moved')
