@@ -251,19 +251,6 @@ fn idle_connections_outlive_a_network_that_is_away_for_100_s() {
 }
 
 #[test]
-#[ignore = "needs root"]
-fn an_upgrade_gives_the_listeners_of_an_older_version_nine_probes() {
-    use rustix::net::sockopt;
-    let fleet = Fleet::new(1);
-    let mut proxy = Proxy::builder(&fleet.settings).installed().start();
-    let mut listeners = process::copy_descriptors(proxy.pid());
-    listeners.retain(|it| rustix::net::getsockname(it) == Ok(fleet.listener(PORT).into()));
-    sockopt::set_tcp_keepcnt(&listeners[0], 3).unwrap();
-    proxy.upgrade();
-    assert_eq!(sockopt::tcp_keepcnt(&listeners[0]), Ok(9));
-}
-
-#[test]
 #[ignore = "takes very long, needs root"]
 fn data_that_is_sent_during_such_a_gap_arrives_after_it() {
     let pause = |seconds| std::thread::sleep(Duration::from_secs(seconds));

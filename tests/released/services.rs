@@ -105,7 +105,7 @@ fn start<const N: usize>(sample: &Sample, nodes: [(&str, usize); N]) -> [Proxy; 
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "needs root and libfaketime"]
 fn a_node_that_was_stopped_keeps_the_clients_of_all_services() {
     with_each_release("services/stopped", |sample, expected| {
         let [proxy] = start(sample, [("services/stopped", 0)]);

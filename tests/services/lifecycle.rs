@@ -94,8 +94,9 @@ fn commands_api_metrics_and_log_show_the_service() {
     let series = Vec::from_iter(metrics.lines().filter(|line| line.contains(&id)));
     assert!(series.len() > 5, "{metrics}");
     assert!(series.iter().all(|it| it.contains("service=\"users\"")));
-    let line =
-        |line: &str| line.contains(" group=users/cedar ") && line.ends_with(" service=users");
+    let line = |line: &str| {
+        line.contains(" group=users/cedar ") && line.contains(" service=users source=")
+    };
     scene.proxy.log.wait("a session of the service", line);
 
     scene.command(&format!("sticks remove users@{client}"));

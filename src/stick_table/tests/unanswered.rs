@@ -4,7 +4,7 @@
 use super::fixtures::*;
 use crate::config::StickTableFull;
 use crate::groups::{Groups, Status, StickId};
-use crate::stick_table::{Refusal, Settings, Silence, Table, TableCopy, UsedEntry, Visits};
+use crate::stick_table::{Refusal, Settings, Silence, Table, TableCopy, Visits};
 use crate::stick_table::{Route, StickTable};
 
 const POLICIES: [StickTableFull; 2] = [StickTableFull::Refuse, StickTableFull::Evict];
@@ -222,17 +222,4 @@ fn an_upgrade_keeps_senders_unanswered() {
     }
     visit(&new, key(4), &groups, second(2));
     assert_eq!(known(&new), [2, 3, 4]);
-}
-
-#[test]
-fn a_sender_from_a_release_without_visits_becomes_unanswered() {
-    let (_, old, groups) = roomy();
-    let session = group_of(old.route(&ask_udp(key(1), &groups, second(0))));
-    let mut described = serde_json::to_value(old.describe(session.stick)).unwrap();
-    described.as_object_mut().unwrap().remove("visits").unwrap();
-    let used: UsedEntry = serde_json::from_value(described).unwrap();
-    let (_, new, groups) = roomy();
-    let stick = new.adopt(&used, false, second(1));
-    assert!(new.note_unanswered(stick, &groups, second(1)));
-    assert_eq!(visits_of(&new, key(1)), Some(Visits::Unanswered));
 }

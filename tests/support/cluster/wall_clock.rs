@@ -20,8 +20,17 @@ pub fn require_faketime() {
 
 /// Shifts the clock of a node's next processes by `by`, such as `+3600s`.
 pub fn shift(node: &mut Node, by: &str) {
-    node.env("LD_PRELOAD", LIBRARY);
-    node.env("FAKETIME", by);
-    node.env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
-    node.env("DONT_FAKE_MONOTONIC", "1");
+    for (name, value) in variables(by) {
+        node.env(name, value);
+    }
+}
+
+/// Returns the environment variables that shift a process's clock by `by`, or set it to an `@` date.
+pub fn variables(by: &str) -> [(&'static str, &str); 4] {
+    [
+        ("LD_PRELOAD", LIBRARY),
+        ("FAKETIME", by),
+        ("FAKETIME_DONT_FAKE_MONOTONIC", "1"),
+        ("DONT_FAKE_MONOTONIC", "1"),
+    ]
 }
