@@ -229,6 +229,9 @@ fn connections_that_cannot_move_are_named_and_those_in_the_backlog_move() {
         .run(move || client::greet(network::client(1).into(), own))
         .unwrap();
     let moving = scene.open_from(scene.near(), BOTH_ENDS);
+    // Until a byte has passed, the proxy may still connect again, from another source.
+    (&moving.server).write_all(b"hi\n").unwrap();
+    assert_eq!(client::read_line(&moving.client).unwrap(), "hi");
     let mut in_backlog = scene.connect_from(scene.near(), ECHO);
     in_backlog.write_all(b"early\n").unwrap();
     let text = scene.evacuate(1, 2);
@@ -245,7 +248,8 @@ fn connections_that_cannot_move_are_named_and_those_in_the_backlog_move() {
     let by_source = ["connections", "--source", &source];
     let listed = scene.cluster.node(2).subcommand(&by_source).text;
     let client = moving.client.local_addr().unwrap().to_string();
-    assert!(listed.contains(&client), "{listed}");
+    let all = || scene.cluster.node(2).subcommand(&["connections"]).text;
+    assert!(listed.contains(&client), "{source} is not in\n{}", all());
     send_and_end(&moving.client, &moving.server);
     client::read_line(&in_backlog).unwrap();
     assert_eq!(client::read_line(&in_backlog).unwrap(), "early");
