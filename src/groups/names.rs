@@ -31,7 +31,7 @@ impl Groups {
     /// # Errors
     /// Several groups have the name.
     pub(crate) fn resolve(&self, wanted: &str) -> Result<Named<'_>, String> {
-        self.resolve_among(wanted, |_| true, |it| !it.is_renamed)
+        self.resolve_among(wanted, |_| true, |_| true)
     }
 
     /// Resolves a name for a command that acts on a server. If a removed group has only moved to
@@ -45,7 +45,8 @@ impl Groups {
     }
 
     /// Resolves `wanted`. A removed group keeps its full name only if `keeps_name` is true for it.
-    /// It keeps a configured group from using their common short name if `is_rival` is true for it.
+    /// If `is_rival` is true for a removed group that was not renamed, its short name is ambiguous
+    /// beside a configured group with the same name.
     fn resolve_among(
         &self,
         wanted: &str,

@@ -1,8 +1,8 @@
 //! Detects that the configuration file differs from the running configuration.
 //!
 //! Each request for the health page checks whether the file, or one of its lists of clients, has
-//! changed. Only then is it read. A large file takes time to parse, so a separate thread reads it, and the request waits
-//! only briefly for that thread.
+//! changed. Only then is the configuration read. A large file takes time to parse, so a separate
+//! thread reads it, and the request waits only briefly for that thread.
 
 use std::collections::BTreeSet;
 use std::path::Path;
