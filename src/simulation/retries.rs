@@ -12,6 +12,7 @@ use super::world::World;
 use super::{assert_no_violation, seeds};
 use crate::config::NoQuorum;
 use crate::groups::Status;
+use crate::stick_table::replicated::ops::Op;
 
 const CLIENT: u32 = 100;
 const EXPIRATION_MS: u64 = 6_000;
@@ -122,5 +123,33 @@ fn traffic_on_any_node_restarts_the_time_before_the_regular_reports() {
         }
         assert_eq!(world.visit(0, CLIENT), None, "{host} {delay_ms}");
         assert_eq!(retry(&mut world, 400, EXPIRATION_MS - 500), None);
+    }
+}
+
+#[test]
+fn a_node_that_returns_does_not_move_a_client_that_was_served_meanwhile() {
+    let odds = Odds {
+        no_quorum: NoQuorum::Refuse,
+        delay_ms: 80,
+        ..ODDS
+    };
+    for seed in 0..3 {
+        let mut world = start(seed, 3, odds);
+        let server = world.visit(0, CLIENT).unwrap();
+        stop(&mut world, server, true);
+        assert_eq!(retry(&mut world, 400, EXPIRATION_MS - 500), None);
+        world.run(2_000);
+        world.arrive(0, CLIENT);
+        let deadline = world.now + 5_000;
+        while !(world.undelivered().iter()).any(|it| matches!(it, Op::Leave { .. })) {
+            assert!(world.now < deadline, "seed {seed}: no request to leave");
+            world.step();
+        }
+        world.cut(0, 7_000);
+        world.set_outage(server, Outage::default());
+        for _ in 0..24 {
+            world.run(500);
+            assert_eq!(world.visit(1, CLIENT), Some(server), "seed {seed}");
+        }
     }
 }

@@ -84,6 +84,8 @@ pub(super) enum Purpose {
     Submission(Sender<(Index, Outcome)>),
     /// An operation whose result is ignored. It is not repeated if it fails.
     Notice,
+    /// A notice that is dropped unless it reaches the leader by this time, because its reason can end.
+    Until(NodeTime),
     /// An operation whose result is ignored, but which is repeated until the log has applied it.
     Repeated,
 }
@@ -164,6 +166,13 @@ struct QueueState {
 }
 
 impl QueuedOp {
+    fn deadline(&self) -> Option<NodeTime> {
+        match self.purpose {
+            Purpose::Until(deadline) => Some(deadline),
+            _ => None,
+        }
+    }
+
     /// Returns whether a client's connection may be waiting for the result.
     fn is_awaited(&self) -> bool {
         matches!(
@@ -260,7 +269,20 @@ impl Proposer {
         self.propose(batch);
     }
 
-    fn propose(&self, batch: Vec<QueuedOp>) {
+    /// Proposes a batch that already counts as unanswered. Operations with a deadline of their own
+    /// go first, in a separate proposal, so that the others do not fail with them.
+    fn propose(&self, mut batch: Vec<QueuedOp>) {
+        let now = self.cx.runtime.boot_time();
+        let mut urgent = Vec::from_iter(batch.extract_if(.., |it| it.deadline().is_some()));
+        urgent.retain(|it| it.deadline() > Some(now));
+        if let Some(deadline) = urgent.iter().filter_map(QueuedOp::deadline).min() {
+            self.queue.locked().unanswered += 1;
+            self.propose_until(urgent, deadline);
+        }
+        self.propose_until(batch, NodeTime(now.0 + PROPOSAL_TIMEOUT_MS));
+    }
+
+    fn propose_until(&self, batch: Vec<QueuedOp>, deadline: NodeTime) {
         let Some(node) = self.node.upgrade() else {
             return;
         };
@@ -284,7 +306,6 @@ impl Proposer {
             ops,
         };
         let (body, ops) = (encode(&batch), batch.ops);
-        let deadline = NodeTime(self.cx.runtime.boot_time().0 + PROPOSAL_TIMEOUT_MS);
         let number = self.cx.quorum.proposed(self.cx.runtime.running_time());
         // Measure the latency with `Instant`, because the node's clock has only millisecond
         // resolution.
@@ -433,7 +454,7 @@ impl Node {
             }
             // Ignore a send error: the submitter may have stopped waiting.
             Purpose::Submission(sender) => drop(sender.send((index, outcome))),
-            Purpose::Notice | Purpose::Repeated => {}
+            Purpose::Notice | Purpose::Until(_) | Purpose::Repeated => {}
         }
     }
 
@@ -456,7 +477,7 @@ impl Node {
                 self.claims.claim_done(&claimed, None);
             }
             Purpose::Repeated => self.proposer.push(QueuedOp { op, purpose }),
-            Purpose::Submission(_) | Purpose::Notice => {}
+            Purpose::Submission(_) | Purpose::Notice | Purpose::Until(_) => {}
         }
     }
 }

@@ -27,6 +27,10 @@ use crate::stick_table::replicated::node::Phase;
 use crate::stick_table::replicated::node::proposals::{Purpose, QueuedOp};
 use crate::stick_table::replicated::node::records::{Hold, LocalEntry, LookupKind, Shard, Waiter};
 
+/// How long a node may try to propose that a client without traffic leaves its group. The log cannot
+/// test that reason, and the client may be served through another node meanwhile.
+const OVERDUE_FOR_MS: u64 = 1_000;
+
 impl Lookups {
     /// Finds another group for a connection that cannot use the group in `answer`, or refuses the
     /// connection. `refused` is `true` if the connect to that group's server has failed.
@@ -87,7 +91,12 @@ impl Lookups {
                     slot_in: to.map(|it| it.stick_id),
                     ..*ask
                 };
-                self.ask_for_another(&ask, &key, self.cx.leave_if_idle(&key, version))
+                let until = self.cx.runtime.boot_time().plus(OVERDUE_FOR_MS);
+                for op in self.cx.leave_if_idle(&key, version) {
+                    let purpose = Purpose::Until(until);
+                    self.proposer.push(QueuedOp { op, purpose });
+                }
+                self.ask_for_another(&ask, &key, Vec::new())
             } else if refused && has_left && self.cx.is_dead(failed) {
                 self.ask_again(ask)
             } else {
@@ -161,7 +170,8 @@ impl Lookups {
     /// ends there while that report is on its way does not keep the client in its group.
     fn is_overdue(&self, shard: &Shard, entry: &LocalEntry, key: KeyRef<'_>) -> bool {
         let replica = &self.cx.replica;
-        entry.acknowledged >= entry.activity
+        self.cx.has_lease() // otherwise the replica may lack other nodes' traffic
+            && entry.acknowledged >= entry.activity
             && shard.has_own_changes(replica.applied())
             && replica.is_overdue(key, entry.version)
             && !mutated!(TakesLookupsForTraffic)
