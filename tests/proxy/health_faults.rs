@@ -259,14 +259,24 @@ fn a_thousand_dead_targets_delay_no_other_check() {
     });
 }
 
+/// Puts a directory in the place of the health checks' state file, and returns that path. Not even
+/// root can replace a directory by a file if it is not empty.
+fn block_state_file(proxy: &Proxy) -> std::path::PathBuf {
+    let path = proxy.state().health_path();
+    // The proxy writes the file when a port first passes its check, which may be right now.
+    eventually("the directory is in the way", || {
+        let _ = fs::remove_file(&path);
+        fs::create_dir_all(path.join("in the way")).is_ok()
+    });
+    path
+}
+
 #[test]
 fn a_state_file_that_cannot_be_written_is_reported_and_harms_nothing_else() {
     let fleet = Fleet::on_ports(1, &[PORT]);
     let ward = HealthServer::start(fleet.block.backend(0));
     let mut proxy = Proxy::start(&fleet.settings.clone().check(0, &http(STEADY)));
-    // Not even root can replace a directory by a file if it is not empty.
-    let path = proxy.state().health_path();
-    fs::create_dir_all(path.join("in the way")).unwrap();
+    let path = block_state_file(&proxy);
     ward.set_well(false);
     wait_change(&proxy, 0, 0, "Up -> Draining");
     let line = proxy
@@ -295,7 +305,7 @@ fn a_state_file_that_cannot_be_written_is_reported_and_harms_nothing_else() {
 fn a_state_file_that_cannot_be_saved_at_the_end_changes_the_exit_code() {
     let fleet = Fleet::on_ports(1, &[PORT]);
     let mut proxy = Proxy::start(&fleet.settings.clone().check(0, QUICK));
-    fs::create_dir_all(proxy.state().health_path().join("in the way")).unwrap();
+    block_state_file(&proxy);
     let answer = proxy.subcommand(&["stop"]);
     assert_ne!(answer.code, 0);
     assert!(
