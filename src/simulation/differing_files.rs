@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use tcpffee_test_support::rng::Rng;
 
 use super::files::{File, Server};
+use super::mutation::{self, Mutation};
 use super::odds::{CALM, Odds};
 use super::outages::{FOREVER, await_rejoin};
 use super::servers::Outage;
@@ -13,6 +14,7 @@ use super::world::World;
 use super::{assert_no_violation, seeds};
 use crate::config::NoQuorum;
 use crate::groups::Status;
+use crate::stick_table::replicated::ops::Op;
 
 const CLIENTS: u32 = 6;
 /// The time within which all nodes have applied a reload, or the return of a server.
@@ -350,4 +352,51 @@ fn simultaneous_connections_do_not_tie_a_placed_client_to_a_server_that_refuses(
         world.run(1_000);
         assert_eq!(world.visit(1, client), Some(Server(1)), "{client}");
     }
+}
+
+/// Cuts a node off just as it asks to move a client from a dead server that another node lacks. The server
+/// then returns. Returns whether the client stays there while it uses the third node.
+fn stays_after_late_request(seed: u64) -> bool {
+    let odds = Odds {
+        delay_ms: 80,
+        connect_fails_percent: 0,
+        leaves_percent: 0,
+        long_percent: 0,
+        ..LASTING
+    };
+    let mut world = started(seed, 3, odds);
+    world.leader_at(1);
+    world.run(SETTLE_MS);
+    let server = world.visit(0, 0).unwrap();
+    let others = Vec::from_iter((0..3).filter(|&it| it != server.0));
+    reload(&mut world, 2, &others);
+    let outage = Outage {
+        until: FOREVER,
+        ..Outage::default()
+    };
+    world.set_outage(server, outage);
+    world.run(LEAVE_MS);
+    world.arrive(0, 0);
+    let deadline = world.now + 5_000;
+    while !(world.undelivered().iter()).any(|it| matches!(it, Op::Leave { .. })) {
+        assert!(world.now < deadline, "seed {seed}: no request to leave");
+        world.step();
+    }
+    world.cut(0, 7_000);
+    world.set_outage(server, Outage::default());
+    (0..24).all(|_| {
+        world.run(500);
+        world.visit(1, 0) == Some(server)
+    })
+}
+
+#[test]
+fn a_late_request_does_not_move_a_client_from_a_missing_group_that_is_back() {
+    for seed in 0..3 {
+        assert!(stays_after_late_request(seed), "seed {seed}");
+    }
+    mutation::set(Some(Mutation::SendsLateRequests));
+    let stays = (0..3).all(stays_after_late_request);
+    mutation::set(None);
+    assert!(!stays);
 }

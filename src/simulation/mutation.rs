@@ -91,13 +91,15 @@ pub enum Mutation {
     ServesDuringRefill,
     /// The node keeps a client at a dead server for as long as its failing attempts renew its stick.
     TakesLookupsForTraffic,
+    /// A node that was cut off still delivers its request to move a client.
+    SendsLateRequests,
 }
 
 impl Mutation {
     /// The planted bugs that random simulation runs must detect. [`Mutation::ForgetsSenders`] is
     /// left out, because it breaks no promise that the history checks; a flood test in `unanswered`
-    /// detects that bug. [`Mutation::TrustsLateReplica`] is left out because random runs rarely
-    /// detect it; a test in `races` does.
+    /// detects that bug. [`Mutation::TrustsLateReplica`] and [`Mutation::SendsLateRequests`] are left
+    /// out because random runs rarely detect them; tests in `races` and `differing_files` do.
     pub const IN_RANDOM_WORLDS: [Mutation; 37] = [
         Mutation::HitsWithoutLease,
         Mutation::HitsProvisional,

@@ -27,9 +27,18 @@ use crate::stick_table::replicated::node::Phase;
 use crate::stick_table::replicated::node::proposals::{Purpose, QueuedOp};
 use crate::stick_table::replicated::node::records::{Hold, LocalEntry, LookupKind, Shard, Waiter};
 
-/// How long a node may try to propose that a client without traffic leaves its group. The log cannot
-/// test that reason, and the client may be served through another node meanwhile.
-const OVERDUE_FOR_MS: u64 = 1_000;
+/// How long a node may try to propose a move with [`Urgency::SoonOrNever`].
+const SOON_MS: u64 = 1_000;
+
+/// Says whether a request to give a client another group may reach the log late.
+#[derive(Clone, Copy)]
+enum Urgency {
+    /// A late request is harmless, because the log tests its reason.
+    AnyTime,
+    /// The reason can end, and the log cannot test it. A late request could move a client that
+    /// another node has served meanwhile.
+    SoonOrNever,
+}
 
 impl Lookups {
     /// Finds another group for a connection that cannot use the group in `answer`, or refuses the
@@ -80,7 +89,12 @@ impl Lookups {
             self.leave(&mut shard, answer.stick);
             drop(shard);
             return if has_lost_server {
-                self.ask_for_another(ask, &key, self.cx.leave_dead_group(&key, version, failed))
+                let ops = self.cx.leave_dead_group(&key, version, failed);
+                let urgency = match ops[..] {
+                    [Op::Unreached { .. }] => Urgency::AnyTime,
+                    _ => Urgency::SoonOrNever,
+                };
+                self.ask_for_another(ask, &key, ops, urgency)
             } else if is_overdue {
                 // Name the next group, because a server that is still Up could be proposed again.
                 let (groups, port) = (ask.groups, ask.port);
@@ -91,12 +105,8 @@ impl Lookups {
                     slot_in: to.map(|it| it.stick_id),
                     ..*ask
                 };
-                let until = self.cx.runtime.boot_time().plus(OVERDUE_FOR_MS);
-                for op in self.cx.leave_if_idle(&key, version) {
-                    let purpose = Purpose::Until(until);
-                    self.proposer.push(QueuedOp { op, purpose });
-                }
-                self.ask_for_another(&ask, &key, Vec::new())
+                let ops = self.cx.leave_if_idle(&key, version);
+                self.ask_for_another(&ask, &key, ops, Urgency::SoonOrNever)
             } else if refused && has_left && self.cx.is_dead(failed) {
                 self.ask_again(ask)
             } else {
@@ -219,13 +229,27 @@ impl Lookups {
             version,
             at_once,
         };
-        leaves.then(|| self.ask_for_another(ask, &key.to_key(), vec![leave(key.to_key())]))
+        let urgency = Urgency::AnyTime; // the log tests whether the proposed group still takes clients
+        leaves.then(|| self.ask_for_another(ask, &key.to_key(), vec![leave(key.to_key())], urgency))
     }
 
     /// Queues `ops`, which let the client leave its group, followed by a
     /// lookup. The connection waits, and then uses whichever group the log has for the client.
-    fn ask_for_another(&self, ask: &RouteRequest<'_>, key: &Key, ops: Vec<Op>) -> Route {
-        ops.into_iter().for_each(|it| self.proposer.notify(it));
+    fn ask_for_another(
+        &self,
+        ask: &RouteRequest<'_>,
+        key: &Key,
+        ops: Vec<Op>,
+        urgency: Urgency,
+    ) -> Route {
+        let deadline = self.cx.runtime.boot_time().plus(SOON_MS);
+        for op in ops {
+            let purpose = match urgency {
+                Urgency::SoonOrNever if !mutated!(SendsLateRequests) => Purpose::Until(deadline),
+                _ => Purpose::Notice,
+            };
+            self.proposer.push(QueuedOp { op, purpose });
+        }
         let client = Client::Key(key.as_ref());
         self.ask_again(&RouteRequest { client, ..*ask })
     }
