@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use tcpffee_test_support::rng::Rng;
 
+use super::clients::key;
 use super::files::{File, Server};
 use super::mutation::{self, Mutation};
 use super::odds::{CALM, Odds};
@@ -354,9 +355,8 @@ fn simultaneous_connections_do_not_tie_a_placed_client_to_a_server_that_refuses(
     }
 }
 
-/// Cuts a node off just as it asks to move a client from a dead server that another node lacks. The server
-/// then returns. Returns whether the client stays there while it uses the third node.
-fn stays_after_late_request(seed: u64) -> bool {
+/// Returns three nodes with a slow network, of which node 1 leads.
+fn with_distant_leader(seed: u64) -> World {
     let odds = Odds {
         delay_ms: 80,
         connect_fails_percent: 0,
@@ -367,21 +367,27 @@ fn stays_after_late_request(seed: u64) -> bool {
     let mut world = started(seed, 3, odds);
     world.leader_at(1);
     world.run(SETTLE_MS);
-    let server = world.visit(0, 0).unwrap();
+    world
+}
+
+fn reload_without(world: &mut World, host: usize, server: Server) {
     let others = Vec::from_iter((0..3).filter(|&it| it != server.0));
-    reload(&mut world, 2, &others);
-    let outage = Outage {
-        until: FOREVER,
-        ..Outage::default()
-    };
-    world.set_outage(server, outage);
-    world.run(LEAVE_MS);
+    reload(world, host, &others);
+}
+
+/// Returns a cluster whose node `lacking` does not list the server of client 0, and that server.
+fn with_missing_server(seed: u64, lacking: usize) -> (World, Server) {
+    let mut world = with_distant_leader(seed);
+    let server = world.visit(0, 0).unwrap();
+    reload_without(&mut world, lacking, server);
+    (world, server)
+}
+
+/// Cuts node 0 off just as it asks to move client 0 from `server`, which works from then on. Returns
+/// whether the client stays there while it uses node 1.
+fn stays_after_late_request(mut world: World, server: Server) -> bool {
     world.arrive(0, 0);
-    let deadline = world.now + 5_000;
-    while !(world.undelivered().iter()).any(|it| matches!(it, Op::Leave { .. })) {
-        assert!(world.now < deadline, "seed {seed}: no request to leave");
-        world.step();
-    }
+    world.await_undelivered(|it| matches!(it, Op::Leave { .. }));
     world.cut(0, 7_000);
     world.set_outage(server, Outage::default());
     (0..24).all(|_| {
@@ -390,13 +396,64 @@ fn stays_after_late_request(seed: u64) -> bool {
     })
 }
 
-#[test]
-fn a_late_request_does_not_move_a_client_from_a_missing_group_that_is_back() {
+/// Asserts that `stays` holds for each seed, and only because late requests are dropped.
+fn assert_stays_by_deadline(stays: fn(u64) -> bool) {
     for seed in 0..3 {
-        assert!(stays_after_late_request(seed), "seed {seed}");
+        assert!(stays(seed), "seed {seed}");
     }
     mutation::set(Some(Mutation::SendsLateRequests));
-    let stays = (0..3).all(stays_after_late_request);
+    let stays_anyway = (0..3).all(stays);
     mutation::set(None);
-    assert!(!stays);
+    assert!(!stays_anyway);
+}
+
+#[test]
+fn a_late_request_does_not_move_a_client_from_a_missing_group_that_is_back() {
+    assert_stays_by_deadline(|seed| {
+        let (mut world, server) = with_missing_server(seed, 2);
+        let outage = Outage {
+            until: FOREVER,
+            ..Outage::default()
+        };
+        world.set_outage(server, outage);
+        world.run(LEAVE_MS);
+        stays_after_late_request(world, server)
+    });
+}
+
+#[test]
+fn a_late_request_does_not_move_a_client_from_a_group_that_the_sender_lacks() {
+    assert_stays_by_deadline(|seed| {
+        let (world, server) = with_missing_server(seed, 0);
+        stays_after_late_request(world, server)
+    });
+}
+
+#[test]
+fn a_waiting_client_leaves_a_missing_group_although_the_first_request_has_expired() {
+    for seed in 0..3 {
+        let (mut world, server) = with_missing_server(seed, 0);
+        world.cut(0, 1_200);
+        let got = world.visit(0, 0);
+        assert!(got.is_some_and(|it| it != server), "seed {seed}: {got:?}");
+        assert_eq!(world.visit(1, 0), got, "seed {seed}");
+    }
+}
+
+#[test]
+fn a_waiting_sender_leaves_a_missing_group_although_the_first_request_has_expired() {
+    for seed in 0..3 {
+        let mut world = with_distant_leader(seed);
+        world.send(1, 7, 500, false);
+        world.run(SETTLE_MS);
+        let group_now = |world: &World| world.hosts[1].replica.stick(key(7)).unwrap().group;
+        let before = group_now(&world);
+        let server = world.hosts[1].server_of(before).unwrap();
+        reload_without(&mut world, 0, server);
+        world.cut(0, 1_050);
+        world.send(0, 7, 500, false);
+        world.run(5_000);
+        assert_eq!(world.history.refused, 0, "seed {seed}");
+        assert_ne!(group_now(&world), before, "seed {seed}");
+    }
 }

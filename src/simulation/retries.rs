@@ -140,11 +140,7 @@ fn a_node_that_returns_does_not_move_a_client_that_was_served_meanwhile() {
         assert_eq!(retry(&mut world, 400, EXPIRATION_MS - 500), None);
         world.run(2_000);
         world.arrive(0, CLIENT);
-        let deadline = world.now + 5_000;
-        while !(world.undelivered().iter()).any(|it| matches!(it, Op::Leave { .. })) {
-            assert!(world.now < deadline, "seed {seed}: no request to leave");
-            world.step();
-        }
+        world.await_undelivered(|it| matches!(it, Op::Leave { .. }));
         world.cut(0, 7_000);
         world.set_outage(server, Outage::default());
         for _ in 0..24 {

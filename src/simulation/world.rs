@@ -263,6 +263,16 @@ impl World {
         batches.flat_map(|batch| batch.ops).collect()
     }
 
+    /// Runs until a matching operation is on its way to the leader. Panics if that takes over 5 s.
+    #[track_caller]
+    pub fn await_undelivered(&mut self, is_wanted: impl Fn(&Op) -> bool) {
+        let deadline = self.now + 5_000;
+        while !self.undelivered().iter().any(&is_wanted) {
+            assert!(self.now < deadline, "no node has proposed the operation");
+            self.step();
+        }
+    }
+
     /// Returns how many sticks were evicted, and how many were moved to another group.
     pub fn changes(&self) -> (u64, u64) {
         let counts = self.hosts[0].replica.counts();

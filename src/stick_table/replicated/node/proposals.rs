@@ -44,6 +44,8 @@ const MAX_BATCH_KEY_BYTES: usize = 256 * 1024;
 /// The time after which an unanswered batch fails. Connections that wait for the batch usually time
 /// out earlier.
 const PROPOSAL_TIMEOUT_MS: u64 = 30_000;
+/// How long a node tries to deliver an operation that [`Proposer::notify_soon`] has queued.
+const SOON_MS: u64 = 1_000;
 
 /// The polling interval while an operator's command or a shutdown waits for the log.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -211,6 +213,19 @@ impl Proposer {
     /// Queues an operation whose result nobody waits for.
     pub fn notify(&self, op: Op) {
         let purpose = Purpose::Notice;
+        self.push(QueuedOp { op, purpose });
+    }
+
+    /// Queues an operation whose result nobody waits for, and drops it unless it reaches the leader
+    /// within [`SOON_MS`]. This is for requests to move a client whose reason the log cannot test. A
+    /// late one could move a client that another node has served meanwhile.
+    ///
+    /// If the log applies the operation but answers later than that, the proposal counts as failed.
+    pub fn notify_soon(&self, op: Op) {
+        if mutated!(SendsLateRequests) {
+            return self.notify(op);
+        }
+        let purpose = Purpose::Until(self.cx.runtime.boot_time().plus(SOON_MS));
         self.push(QueuedOp { op, purpose });
     }
 

@@ -2,7 +2,7 @@
 //!
 //! `Op::Leave` lets a client leave a group that this node lacks. `Op::Place` gives a client a group
 //! that other nodes lack, which `Op::Assign` refuses. Both operations first ask all nodes for the
-//! client's connections.
+//! client's connections. A request to leave expires soon, and is repeated while a connection waits.
 
 use std::sync::Arc;
 
@@ -222,7 +222,7 @@ impl DifferingFiles {
             return LookupPlan::Defer;
         }
         if seen.expires == HELD || seen.made_by.is_some() {
-            self.proposer.notify(Op::Release {
+            self.proposer.notify_soon(Op::Release {
                 key: key.to_key(),
                 version: seen.version,
                 activity: LogTime(0),
@@ -236,7 +236,7 @@ impl DifferingFiles {
 
     fn leave(&self, key: KeyRef<'_>, version: Index, at_once: bool) {
         let key = key.to_key();
-        self.proposer.notify(Op::Leave {
+        self.proposer.notify_soon(Op::Leave {
             key,
             version,
             at_once,

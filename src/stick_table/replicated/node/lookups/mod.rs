@@ -275,7 +275,7 @@ impl Lookups {
             },
         };
         // Repeat the lookup if the client must leave the returned group. The replica may not have shown
-        // that group when the lookup was sent.
+        // that group when the lookup was sent, or the request to leave may have expired.
         let has_to_leave = |groups: &Groups| {
             let first = lookup.waiters.first().filter(|_| key == asked.as_ref());
             first.is_some_and(|it| {
@@ -283,7 +283,7 @@ impl Lookups {
                     .has_to_leave(groups, Client::Key(key), it.port, given.group)
             })
         };
-        if !given.provisional && self.cx.with_groups(has_to_leave) == Some(true) {
+        if !given.created && self.cx.with_groups(has_to_leave) == Some(true) {
             return self.put_back(asked, kind, lookup);
         }
         let (mut shard, slot) = self.records.find_or_insert(key);

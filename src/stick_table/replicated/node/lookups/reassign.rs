@@ -27,19 +27,6 @@ use crate::stick_table::replicated::node::Phase;
 use crate::stick_table::replicated::node::proposals::{Purpose, QueuedOp};
 use crate::stick_table::replicated::node::records::{Hold, LocalEntry, LookupKind, Shard, Waiter};
 
-/// How long a node may try to propose a move with [`Urgency::SoonOrNever`].
-const SOON_MS: u64 = 1_000;
-
-/// Says whether a request to give a client another group may reach the log late.
-#[derive(Clone, Copy)]
-enum Urgency {
-    /// A late request is harmless, because the log tests its reason.
-    AnyTime,
-    /// The reason can end, and the log cannot test it. A late request could move a client that
-    /// another node has served meanwhile.
-    SoonOrNever,
-}
-
 impl Lookups {
     /// Finds another group for a connection that cannot use the group in `answer`, or refuses the
     /// connection. `refused` is `true` if the connect to that group's server has failed.
@@ -89,12 +76,14 @@ impl Lookups {
             self.leave(&mut shard, answer.stick);
             drop(shard);
             return if has_lost_server {
-                let ops = self.cx.leave_dead_group(&key, version, failed);
-                let urgency = match ops[..] {
-                    [Op::Unreached { .. }] => Urgency::AnyTime,
-                    _ => Urgency::SoonOrNever,
-                };
-                self.ask_for_another(ask, &key, ops, urgency)
+                for op in self.cx.leave_dead_group(&key, version, failed) {
+                    match op {
+                        // The log tests whether the server is still dead.
+                        Op::Unreached { .. } => self.proposer.notify(op),
+                        _ => self.proposer.notify_soon(op),
+                    }
+                }
+                self.ask_for_another(ask, key.as_ref())
             } else if is_overdue {
                 // Name the next group, because a server that is still Up could be proposed again.
                 let (groups, port) = (ask.groups, ask.port);
@@ -105,8 +94,10 @@ impl Lookups {
                     slot_in: to.map(|it| it.stick_id),
                     ..*ask
                 };
-                let ops = self.cx.leave_if_idle(&key, version);
-                self.ask_for_another(&ask, &key, ops, Urgency::SoonOrNever)
+                for op in self.cx.leave_if_idle(&key, version) {
+                    self.proposer.notify_soon(op);
+                }
+                self.ask_for_another(&ask, key.as_ref())
             } else if refused && has_left && self.cx.is_dead(failed) {
                 self.ask_again(ask)
             } else {
@@ -224,33 +215,22 @@ impl Lookups {
                 && !self.cx.may_soon_be_alone()
                 && is_outranked(ask.groups, group, ask.port, key, ask.now)
                 && (at_once || is_idle()));
-        let leave = |key| Op::Leave {
-            key,
-            version,
-            at_once,
-        };
-        let urgency = Urgency::AnyTime; // the log tests whether the proposed group still takes clients
-        leaves.then(|| self.ask_for_another(ask, &key.to_key(), vec![leave(key.to_key())], urgency))
+        leaves.then(|| {
+            // This request has no short deadline. The log tests whether a preferred group still takes
+            // clients, and a dropped request would send the connection to an address that has left DNS.
+            self.proposer.notify(Op::Leave {
+                key: key.to_key(),
+                version,
+                at_once,
+            });
+            self.ask_for_another(ask, key)
+        })
     }
 
-    /// Queues `ops`, which let the client leave its group, followed by a
-    /// lookup. The connection waits, and then uses whichever group the log has for the client.
-    fn ask_for_another(
-        &self,
-        ask: &RouteRequest<'_>,
-        key: &Key,
-        ops: Vec<Op>,
-        urgency: Urgency,
-    ) -> Route {
-        let deadline = self.cx.runtime.boot_time().plus(SOON_MS);
-        for op in ops {
-            let purpose = match urgency {
-                Urgency::SoonOrNever if !mutated!(SendsLateRequests) => Purpose::Until(deadline),
-                _ => Purpose::Notice,
-            };
-            self.proposer.push(QueuedOp { op, purpose });
-        }
-        let client = Client::Key(key.as_ref());
+    /// Looks a client up after a request to leave its group was queued. The connection waits, and then
+    /// uses whichever group the log has for the client.
+    fn ask_for_another(&self, ask: &RouteRequest<'_>, key: KeyRef<'_>) -> Route {
+        let client = Client::Key(key);
         self.ask_again(&RouteRequest { client, ..*ask })
     }
 
