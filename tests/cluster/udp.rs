@@ -51,9 +51,15 @@ fn first_datagrams_at_all_nodes_reach_one_server_and_sessions_outlive_the_leader
             sessions.iter().for_each(|session| session.send(datagram));
         }
         let group = cluster.group_of(key, 1).to_string();
-        for session in &sessions {
+        for (node, session) in ALL.into_iter().zip(&sessions) {
             for expected in ["1", "2", &group] {
-                assert_eq!(session.receive(), expected.as_bytes());
+                assert_eq!(
+                    session.try_receive(),
+                    Some(expected.into()),
+                    "client {key} at node {node}; the servers have {:?} of {} datagrams",
+                    Vec::from_iter(running.iter().map(|it| it.arrivals().len())),
+                    9 * (key + 1)
+                );
             }
         }
         open.push((group, sessions));

@@ -121,7 +121,12 @@ impl UdpClient {
 
     #[track_caller]
     pub fn receive(&self) -> Vec<u8> {
-        receive(&self.0).expect("a datagram arrives").1
+        self.try_receive().expect("a datagram arrives")
+    }
+
+    /// The next datagram, or `None` after a timeout or an error.
+    pub fn try_receive(&self) -> Option<Vec<u8>> {
+        Some(receive(&self.0)?.1)
     }
 
     /// The name of its server.
