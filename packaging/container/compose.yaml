@@ -6,7 +6,7 @@
 #   docker compose exec tcpffee tcpffee reload    # after a change of config/tcpffee.toml
 services:
   tcpffee:
-    image: tcpffee:0.9.0
+    image: tcpffee:0.10.0
     build:
       context: ../..
       dockerfile: packaging/container/Containerfile

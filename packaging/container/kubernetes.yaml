@@ -99,7 +99,7 @@ spec:
               app: tcpffee
       containers:
         - name: tcpffee
-          image: tcpffee:0.9.0
+          image: tcpffee:0.10.0
           securityContext:
             readOnlyRootFilesystem: true
             allowPrivilegeEscalation: false

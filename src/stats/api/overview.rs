@@ -37,7 +37,7 @@ pub fn overview(request: &Request<'_>) -> Result<Response, Response> {
 #[serde(default)]
 pub struct Overview {
     /// The version of tcpffee.
-    #[cfg_attr(test, schema(example = "0.9.0"))]
+    #[cfg_attr(test, schema(example = "0.10.0"))]
     pub version: String,
     /// This node's id in its cluster, a MAC address; null for a standalone node.
     #[cfg_attr(test, schema(example = "02:00:00:00:00:01"))]
