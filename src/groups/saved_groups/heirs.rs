@@ -1,8 +1,9 @@
 //! Finds the new groups that inherit an order, as when a service is renamed, split or merged.
 //!
 //! A new group is the *heir* of an old group if it has the same target for the same listened port
-//! and protocol, and the old group has vanished or lost that port. An heir inherits the order, but
-//! not the sticks.
+//! and protocol, and the old group has vanished or lost that port. If the new group is in another
+//! service, the old service must have lost the port too. Otherwise only the server has moved, and its
+//! order was meant for the old service. An heir inherits the order, but not the sticks.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -110,6 +111,41 @@ impl Routes {
     }
 }
 
+/// The listened ports that each service forwards, by service name and protocol.
+struct ForwardedPorts<'g>(HashMap<(Option<&'g str>, Protocol), PortRanges>);
+
+/// Sorted ranges of ports that do not overlap, each as its first and last port.
+type PortRanges = Vec<(u16, u16)>;
+
+impl<'g> ForwardedPorts<'g> {
+    fn of(groups: &'g [SavedGroup]) -> ForwardedPorts<'g> {
+        let mut services = HashMap::<_, PortRanges>::new();
+        for group in groups {
+            for protocol in Protocol::ALL {
+                let ranges = services
+                    .entry((group.service.as_deref(), protocol))
+                    .or_default();
+                ranges.extend(group.routes.spans(protocol).map(|(_, it)| it.ports));
+            }
+        }
+        for ranges in services.values_mut() {
+            ranges.sort_unstable();
+            ranges.dedup_by(|next, previous| {
+                let overlaps = next.0 <= previous.1;
+                if overlaps {
+                    previous.1 = previous.1.max(next.1);
+                }
+                overlaps
+            });
+        }
+        ForwardedPorts(services)
+    }
+
+    fn by(&self, service: Option<&'g str>, protocol: Protocol) -> &[(u16, u16)] {
+        self.0.get(&(service, protocol)).map_or(&[], Vec::as_slice)
+    }
+}
+
 /// Returns each new group that is an heir. `before` has each new group's index among the old groups.
 pub(super) fn find(
     old: &[SavedGroup],
@@ -128,12 +164,22 @@ pub(super) fn find(
     }
     let lost = [Protocol::Tcp, Protocol::Udp].map(|it| (it, lost_ports(old, &continued, it)));
     let renamed = renamed_without_routes(old, new);
+    let forwarded = ForwardedPorts::of(new);
     let inheritance = |heir: usize| {
         let mut givers = BTreeSet::from_iter(renamed.get(&heir).into_iter().flatten().copied());
         for (protocol, lost) in &lost {
             for (host, span) in new[heir].routes.spans(*protocol) {
-                let at_host = lost.get(host).into_iter().flatten();
-                givers.extend(at_host.filter(|it| it.1.meets(span)).map(|it| it.0));
+                for &(at, lost) in lost.get(host).into_iter().flatten() {
+                    let service = old[at].service.as_deref();
+                    let kept = if service == new[heir].service.as_deref() {
+                        &[]
+                    } else {
+                        forwarded.by(service, *protocol)
+                    };
+                    if lost.meets(span) && lost.without(kept).iter().any(|it| it.meets(span)) {
+                        givers.insert(at);
+                    }
+                }
             }
         }
         let old = choose(old, &givers, &new[heir])?;
@@ -251,6 +297,21 @@ mod tests {
             (&["b ports = 21, servers = '192.0.2.2'"], ""),
         ] {
             assert_eq!(heirs(&old, new), expected, "{new:?}");
+        }
+    }
+
+    #[test]
+    fn a_server_in_another_service_inherits_only_for_ports_that_its_old_service_has_lost() {
+        let old = groups(&["a ports = '7000-7100', servers = ['192.0.2.1', '192.0.2.2']"]);
+        let moved = "b ports = '7000-7100', bind_addr = '127.0.0.2'";
+        for (remaining, expected) in [
+            ("ports = '7000-7100'", ""),
+            ("ports = ['7000-7050', '7051-7200']", ""),
+            ("ports = '7000-7099'", "a>b"),
+            ("udp_ports = '7000-7100'", "a>b"),
+        ] {
+            let remaining = format!("a {remaining}, servers = '192.0.2.2'");
+            assert_eq!(heirs(&old, &[&remaining, moved]), expected, "{remaining}");
         }
     }
 
