@@ -13,6 +13,7 @@ use std::sync::Arc;
 use log::Level;
 
 use super::orders::{self, Report};
+use super::orders_after_reload::saved_orders;
 use super::verdicts::forget_falls;
 use crate::cluster::{GroupLink, Orders, OwnOrder};
 use crate::config::{GroupId, ProcessSettings};
@@ -81,8 +82,10 @@ pub(crate) struct GroupManager {
 }
 
 impl GroupManager {
-    /// Creates the manager at the start of the process, and saves the initial `groups`. In a
-    /// cluster, queues the drain, disable and enable orders that earlier processes, also standalone
+    /// Creates the manager at the start of the process, and saves the initial `groups`. Logs the
+    /// orders that they inherit or end, so call this only once the start can no longer fail on a port.
+    ///
+    /// In a cluster, queues the drain, disable and enable orders that earlier processes, also standalone
     /// ones, could not send to the Raft log. `generation` must already contain `groups`.
     pub fn start(
         (saved, groups): (SavedGroups, GroupUpdate),
@@ -100,8 +103,16 @@ impl GroupManager {
         };
         let link = manager.cluster.clone();
         let mut orders = link.as_ref().map(|it| it.orders());
-        for warning in manager.save(groups, orders.as_deref_mut()).warnings {
+        let previous_orders = saved_orders(&manager.saved);
+        let renumbering = manager.save(groups, orders.as_deref_mut());
+        for warning in &renumbering.warnings {
             log::warn!("{warning}");
+        }
+        for order in previous_orders
+            .iter()
+            .filter(|it| it.has_changed(&renumbering))
+        {
+            log::warn!("{}", order.describe(&renumbering, generation));
         }
         manager.save_addresses();
         manager.saved.write_in_background();

@@ -1,7 +1,8 @@
 //! Tells the operator what a reload has done, or would do, to drain, disable and enable orders.
+//! A start or an upgrade that applies an edited file counts as a reload.
 
 use crate::config::GroupId;
-use crate::groups::saved_groups::Renumbering;
+use crate::groups::saved_groups::{Renumbering, SavedGroups};
 use crate::groups::{Group, Groups, HOLD_REASON, Status, override_reason};
 use crate::logging::Program;
 use crate::proxy::generation::Generation;
@@ -29,7 +30,26 @@ pub fn present_orders(groups: &Groups) -> Vec<PreviousOrder> {
     orders.collect()
 }
 
+/// Returns the drain and disable orders that the previous process has saved.
+pub fn saved_orders(saved: &SavedGroups) -> Vec<PreviousOrder> {
+    let orders = saved.orders().filter_map(|(id, title, order)| {
+        Some(PreviousOrder {
+            id,
+            title,
+            status: order.status?,
+            is_kept: order.kept.is_some(),
+        })
+    });
+    orders.collect()
+}
+
 impl PreviousOrder {
+    /// Returns whether the order's group has been removed, or has passed the order on.
+    pub fn has_changed(&self, renumbering: &Renumbering) -> bool {
+        !renumbering.numbers.contains_key(&self.id)
+            || renumbering.heir_numbers.contains_key(&self.id)
+    }
+
     /// Returns a line that tells what the reload to `new` has done to this order.
     pub fn describe(&self, renumbering: &Renumbering, new: &Generation) -> String {
         let reason = override_reason(self.status, false);

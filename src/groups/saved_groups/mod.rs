@@ -262,6 +262,12 @@ impl SavedGroups {
         }
     }
 
+    /// Returns the number, the title and the order of each group that was last in force.
+    pub(crate) fn orders(&self) -> impl Iterator<Item = (GroupId, String, StandingOrder)> {
+        let in_force = self.groups.iter().filter(|group| !group.is_gone);
+        in_force.map(|group| (GroupId(group.number), group.title(), group.order))
+    }
+
     /// Returns whether the saved groups have stick ids from a cluster's Raft log.
     pub(crate) fn has_cluster_ids(&self) -> bool {
         self.groups.iter().any(|group| group.cluster_id.is_some())
@@ -619,6 +625,12 @@ impl SavedGroup {
     fn is_removed_as(&self, wanted: &str) -> bool {
         let names = [self.group_name().full(), Some(self.number.to_string())];
         self.is_gone && self.order.kept.is_some() && names.contains(&Some(wanted.to_owned()))
+    }
+
+    /// Returns the text by which messages name the group, such as `group mail/birch`.
+    fn title(&self) -> String {
+        let name = self.group_name().full();
+        format!("group {}", name.unwrap_or_else(|| self.number.to_string()))
     }
 
     fn group_name(&self) -> GroupName {
