@@ -10,6 +10,7 @@ use super::api::Statistics;
 use super::api::stick_table::StickSelection;
 use crate::control::command::{Query, StatusSource};
 use crate::control::{ConnectionsFilter, Response, ResponseKind, SticksQuery, address_filter};
+use crate::groups::Named;
 use crate::logging;
 use crate::stick_table::Cursor;
 
@@ -84,11 +85,18 @@ impl Statistics {
     }
 
     fn selection(&self, query: &SticksQuery) -> Result<StickSelection, String> {
-        let generation = self.sources.proxy.generation();
-        let group = query
-            .group
-            .as_ref()
-            .map(|it| generation.groups.find_id(it).map(|id| id.0));
+        let groups = &self.sources.proxy.generation().groups;
+        let group = query.group.as_ref().map(|wanted| {
+            let id = groups.find_id(wanted)?;
+            // An empty list would hide that a configured group with the same name has clients.
+            if query.after.is_none()
+                && matches!(groups.resolve(wanted)?, Named::Removed(_))
+                && self.has_no_stick_of(groups.stick_id_for(id))
+            {
+                return Err(groups.why_missing(wanted));
+            }
+            Ok(id.0)
+        });
         Ok(StickSelection {
             limit: ENTRIES_PER_PAGE,
             after: query.after.as_deref().map(cursor).transpose()?,

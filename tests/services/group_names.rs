@@ -26,6 +26,7 @@ fn no_command_for_a_removed_group_reaches_another_service() {
         "enable alder",
         "enable alder --wait",
         "connections close --group alder",
+        "sticks --group alder",
         "sticks move 192.0.2.1 alder",
         "sticks rebalance --group alder",
         &format!("sticks import {}", list.display()),
@@ -33,8 +34,20 @@ fn no_command_for_a_removed_group_reaches_another_service() {
         run(&scene, line, 1, &["has been removed", "use mail/alder"]);
     }
     assert_eq!(scene.ask(0, 5281), "a");
-    assert!(!scene.command("sticks --group alder").contains("mail@"));
     assert!(scene.command("sticks --group mail/alder").contains("mail@"));
+}
+
+#[test]
+fn the_sticks_that_a_removed_group_has_left_are_listed_by_its_name() {
+    let mut scene = Scene::start(&format!("{TOP_LEVEL}{ALDER}{MAIL}"));
+    scene.command("sticks move 192.0.2.1 alder");
+    scene.command("sticks move mail@192.0.2.2 mail/alder");
+    scene.reload(&format!("{TOP_LEVEL}{MAIL}"));
+    let listed = scene.command("sticks --group alder");
+    assert!(
+        listed.contains("192.0.2.1") && !listed.contains("mail@"),
+        "{listed}"
+    );
 }
 
 #[test]

@@ -180,11 +180,9 @@ impl Statistics {
         let generation = self.sources.proxy.generation();
         if let Some(id) = selection.group
             && let Err(unknown) = generation.groups.find(&id.to_string())
+            && self.has_no_stick_of(generation.groups.stick_id_for(GroupId(id)))
         {
-            let wanted = generation.groups.stick_id_for(GroupId(id));
-            if self.has_no_stick(|_, of| of == wanted) {
-                return Err(unknown);
-            }
+            return Err(unknown);
         }
         let services = generation.config.services.iter();
         let names = Vec::from_iter(services.filter_map(|it| it.name.as_deref()));
@@ -195,6 +193,11 @@ impl Statistics {
             return Err(no_such_service(name, &names));
         }
         Ok(())
+    }
+
+    /// Returns whether a scan of the whole table has found no stick of `group`.
+    pub(in crate::stats) fn has_no_stick_of(&self, group: StickId) -> bool {
+        self.has_no_stick(|_, of| of == group)
     }
 
     /// Returns whether a scan of the whole table has found no wanted stick.
