@@ -236,4 +236,4 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} loses log lines"
-          description: "Its standard error is not read fast enough for its log levels."
+          description: "Its log's disk is full, or its standard error is not read fast enough for its log levels."

@@ -363,15 +363,12 @@ impl Server {
     }
 }
 
-/// Describes the Unix account of the client, as the kernel reports it: `root (uid 0)`.
+/// Describes the Unix account of the client, as the kernel reports it: `uid 0`. The account's name is
+/// not looked up, because a hung name service would delay the command.
 fn account_of(stream: &UnixStream) -> String {
-    let Ok(peer) = rustix::net::sockopt::socket_peercred(stream) else {
-        return "an unknown account".to_owned();
-    };
-    let uid = peer.uid.as_raw();
-    match nix::unistd::User::from_uid(uid.into()) {
-        Ok(Some(user)) => format!("{} (uid {uid})", user.name),
-        Ok(None) | Err(_) => format!("uid {uid}"),
+    match rustix::net::sockopt::socket_peercred(stream) {
+        Ok(peer) => format!("uid {}", peer.uid.as_raw()),
+        Err(_) => "an unknown account".to_owned(),
     }
 }
 

@@ -5,7 +5,7 @@
 //! crates, which would slow down every build, so `regex-lite` is used instead. That crate accepts
 //! the same patterns except for Unicode classes (`\p{…}`).
 
-use log::{LevelFilter, Metadata, Record};
+use log::{Level, LevelFilter, Metadata, Record};
 use regex_lite::Regex;
 
 const MAX_FILTER_BYTES: usize = 4_096;
@@ -99,10 +99,12 @@ impl Filter {
         self.levels.enabled(metadata) && !metadata.target().starts_with("ureq")
     }
 
-    /// Returns whether the record passes both the level filter and the text pattern.
+    /// Returns whether the record passes both the level filter and the text pattern. The pattern hides
+    /// no warning or error.
     pub fn matches(&self, record: &Record<'_>) -> bool {
-        let has_text = |text: &Regex| text.is_match(&record.args().to_string());
-        self.enabled(record.metadata()) && self.text.as_ref().is_none_or(has_text)
+        let pattern = self.text.as_ref().filter(|_| record.level() > Level::Warn);
+        self.enabled(record.metadata())
+            && pattern.is_none_or(|it| it.is_match(&record.args().to_string()))
     }
 }
 
@@ -117,8 +119,6 @@ fn is_level(word: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use log::Level;
-
     use super::*;
 
     fn logs(spec: &str, target: &str, level: Level, text: &str) -> bool {
@@ -150,6 +150,15 @@ mod tests {
             "port=5280 end=x"
         ));
         assert!(logs("info", "tcpffee::proxy", Level::Info, "anything"));
+    }
+
+    #[test]
+    fn only_a_level_hides_warnings_and_errors() {
+        let has_line = |spec, level| logs(spec, "tcpffee::proxy", level, "a server has failed");
+        assert!(has_line("info/port=22", Level::Error));
+        assert!(has_line("info/port=22", Level::Warn));
+        assert!(!has_line("info/port=22", Level::Info));
+        assert!(!has_line("error/failed", Level::Warn));
     }
 
     #[test]

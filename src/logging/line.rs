@@ -59,7 +59,7 @@ pub(super) fn loss_report(shape: Shape, count: u64) -> Vec<u8> {
             .level(Level::Warn)
             .target("tcpffee::logging")
             .args(format_args!(
-                "{count} log lines were lost: standard error was not read fast enough"
+                "{count} log lines were lost: standard error could not be written, or was not read fast enough"
             ))
             .build(),
     )

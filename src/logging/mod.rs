@@ -4,8 +4,9 @@
 //! log::info!(…) → filter → one formatted line → bounded queue → one thread → standard error
 //! ```
 //!
-//! If nobody reads standard error, the queue fills and further lines are dropped. Once writing
-//! works again, an extra log line reports how many lines were lost.
+//! If nobody reads standard error, the queue fills and further lines are dropped. Lines that cannot
+//! be written, as on a full disk, are dropped too. Once writing works again, an extra log line reports
+//! how many lines were lost.
 
 mod advice; // the commands that log lines advise
 mod change; // replaces the filter at run time, for the setting `log` and the command `tcpffee log`

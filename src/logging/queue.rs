@@ -1,6 +1,6 @@
 //! The bounded queue between the threads that log and the thread that writes to standard error.
 
-use std::io::Write;
+use std::io::{ErrorKind, Write};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -27,7 +27,7 @@ pub(super) enum Item {
 static LOST: AtomicU64 = AtomicU64::new(0);
 
 /// Returns how many log lines were dropped since the process started, because they could not be
-/// written fast enough.
+/// written, or not fast enough.
 pub fn lines_lost() -> u64 {
     LOST.load(Ordering::Relaxed)
 }
@@ -80,40 +80,80 @@ pub(super) fn write_lines(
     mut out: impl Write,
     loss_line: impl Fn(u64) -> Vec<u8>,
 ) {
-    let mut batch = Vec::with_capacity(BATCH_BYTES);
+    let mut batch = Batch::default();
     let mut last_report: Option<Instant> = None;
     while let Ok(first) = items.recv() {
-        let flushes = gather(first, items, &mut batch);
+        let flush = batch.gather(first, items);
         let reported_lately = last_report.is_some_and(|at| at.elapsed() < LOSS_REPORT_EVERY);
-        if items.is_empty() || !flushes.is_empty() || !reported_lately {
-            let count = lost.swap(0, Ordering::Relaxed);
-            if count > 0 {
-                batch.extend_from_slice(&loss_line(count));
-                last_report = Some(Instant::now());
-            }
+        let is_report_due = items.is_empty() || flush.is_some() || !reported_lately;
+        let reported = if is_report_due {
+            lost.swap(0, Ordering::Relaxed)
+        } else {
+            0
+        };
+        if reported > 0 {
+            batch.add(&loss_line(reported));
+            last_report = Some(Instant::now());
         }
-        // Ignore a write error: if standard error is closed, there is nowhere to report it.
-        let _ = out.write_all(&batch);
-        batch.clear();
-        for written in flushes {
+        if let dropped @ 1.. = batch.write_to(&mut out) {
+            // The warning about lost lines comes last, so it is among the dropped lines. The next
+            // warning includes its count.
+            let newly_lost = dropped - u64::from(reported > 0);
+            lost.fetch_add(reported + newly_lost, Ordering::Relaxed);
+            LOST.fetch_add(newly_lost, Ordering::Relaxed);
+        }
+        if let Some(written) = flush {
             let _ = written.try_send(());
         }
     }
 }
 
-/// Appends `first` and further queued lines to `batch`, until the batch is full or the queue is
-/// empty. A flush request also ends the batch; its reply channel is then returned.
-fn gather(first: Item, items: &Receiver<Item>, batch: &mut Vec<u8>) -> Vec<Sender<()>> {
-    let mut next = Some(first);
-    while let Some(item) = next {
-        match item {
-            Item::Line(line) => batch.extend_from_slice(&line),
-            Item::Flush(written) => return vec![written],
-        }
-        next = match batch.len() < BATCH_BYTES {
-            true => items.try_recv().ok(),
-            false => None,
-        };
+/// Log lines that are written together.
+#[derive(Default)]
+struct Batch {
+    /// The rest of a line that an error has interrupted, if any, followed by whole lines.
+    bytes: Vec<u8>,
+    /// The offset in `bytes` at which each whole line begins.
+    starts: Vec<usize>,
+}
+
+impl Batch {
+    fn add(&mut self, line: &[u8]) {
+        self.starts.push(self.bytes.len());
+        self.bytes.extend_from_slice(line);
     }
-    Vec::new()
+
+    /// Adds `first` and further queued lines, until the batch is full or the queue is empty. A flush
+    /// request also ends the batch; its reply channel is then returned.
+    fn gather(&mut self, first: Item, items: &Receiver<Item>) -> Option<Sender<()>> {
+        for item in std::iter::once(first).chain(items.try_iter()) {
+            match item {
+                Item::Line(line) => self.add(&line),
+                Item::Flush(written) => return Some(written),
+            }
+            if self.bytes.len() >= BATCH_BYTES {
+                break;
+            }
+        }
+        None
+    }
+
+    /// Writes the batch, and returns how many lines are dropped because of an error such as a full
+    /// disk. The rest of an interrupted line stays in the batch, so that the log has no torn line.
+    fn write_to(&mut self, out: &mut impl Write) -> u64 {
+        let mut written = 0;
+        while written < self.bytes.len() {
+            match out.write(&self.bytes[written..]) {
+                Ok(count @ 1..) => written += count,
+                Err(error) if error.kind() == ErrorKind::Interrupted => {}
+                Ok(0) | Err(_) => break,
+            }
+        }
+        self.starts.retain(|&start| start >= written);
+        if let Some(&first_dropped) = self.starts.first() {
+            self.bytes.truncate(first_dropped);
+        }
+        self.bytes.drain(..written);
+        self.starts.drain(..).len() as u64
+    }
 }

@@ -34,12 +34,18 @@ struct Gated(Arc<(Mutex<GateState>, Condvar)>);
 struct GateState {
     open: bool,
     written: Vec<u8>,
+    /// The size beyond which writes fail, as on a full disk.
+    limit: Option<usize>,
 }
 
 impl Gated {
     fn open(&self) {
         self.0.0.lock().unwrap().open = true;
         self.0.1.notify_all();
+    }
+
+    fn set_limit(&self, limit: Option<usize>) {
+        self.0.0.lock().unwrap().limit = limit;
     }
 
     fn written(&self) -> String {
@@ -53,8 +59,15 @@ impl Write for Gated {
         while !state.open {
             state = self.0.1.wait(state).unwrap();
         }
-        state.written.extend_from_slice(bytes);
-        Ok(bytes.len())
+        let room = state
+            .limit
+            .map_or(bytes.len(), |it| it - state.written.len());
+        if room == 0 {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
+        let fitting = &bytes[..room.min(bytes.len())];
+        state.written.extend_from_slice(fitting);
+        Ok(fitting.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -210,6 +223,32 @@ fn a_stuck_writer_delays_no_thread_and_lost_lines_are_counted() {
         .count();
     assert_eq!(lost + u64::try_from(kept).unwrap(), 10_000);
     assert!(lost > 0);
+}
+
+#[test]
+fn lines_that_a_full_disk_refuses_are_counted_and_no_line_is_torn() {
+    // The disk is full before the first line, within it, after it, and after the last line.
+    for (limit, expected) in [
+        (0, "later\nLOST 3\n"),
+        (2, "one\nlater\nLOST 2\n"),
+        (4, "one\nlater\nLOST 2\n"),
+        (23, "one\ntwo\n  and more\nsix\nlater\n"),
+    ] {
+        let out = Gated::default();
+        out.set_limit(Some(limit));
+        out.open();
+        let (log, lost_before) = (log_to(out.clone(), 16, "info"), lines_lost());
+        for line in ["one\n", "two\n  and more\n", "six\n"] {
+            log.queue.push(line.into());
+        }
+        assert!(log.queue.flush(LONG));
+        assert!(log.queue.flush(LONG), "the warning is refused again");
+        assert!(lines_lost() - lost_before >= 2 * u64::from(expected.contains("LOST")));
+        out.set_limit(None);
+        log.queue.push("later\n".into());
+        assert!(log.queue.flush(LONG));
+        assert_eq!(out.written(), expected, "{limit}");
+    }
 }
 
 #[test]

@@ -199,7 +199,7 @@ fn everybody_leaves_one_machine(nodes: &Nodes) {
     nodes.sites[0].run(disable);
     eventually("the log names the account", || {
         let log = nodes.sites[0].run("cat /run/log");
-        log.contains("127.0.0.12` received by the control socket, from root (uid 0)")
+        log.contains("127.0.0.12` received by the control socket, from uid 0")
     });
     for site in &nodes.sites {
         eventually("the node has the order", || {

@@ -107,6 +107,10 @@ fn a_host_selects_the_connections_of_its_removed_groups_too() {
     }
     eventually("the log names the account", || {
         let uid = rustix::process::geteuid().as_raw();
-        scene.proxy.log.text().contains(&format!("uid {uid}"))
+        scene
+            .proxy
+            .log
+            .text()
+            .contains(&format!(", from uid {uid}\n"))
     });
 }

@@ -182,3 +182,24 @@ fn a_one_way_stream_follows_its_port_to_another_service_and_stays_if_there_is_no
         }
     }
 }
+
+#[test]
+fn the_manuals_filter_logs_one_service_and_the_errors_of_all() {
+    let manual = include_str!("../../docs/LOG.md");
+    let filter = manual.split("`log = ").nth(1).unwrap();
+    let services = "expiration = 300\n[services.ssh]\nports = 5280\nservers = '$a'\n\
+                    [services.ssh-2]\nports = 5281\nservers = '$b'";
+    let mut scene = Scene::start(services);
+    let filter = filter.split('"').nth(1).unwrap();
+    assert_eq!(scene.proxy.subcommand(&["log", filter]).code, 0);
+    drop(scene.open(0, 5281, b""));
+    eventually("the other service's connection has ended", || {
+        scene.list("connections").is_empty()
+    });
+    assert_eq!(scene.ask(0, 5280), "a"); // waits for the session line
+    scene.proxy.write_config("a mistake");
+    assert_eq!(scene.proxy.subcommand(&["reload"]).code, 1);
+    let log = &scene.proxy.log;
+    eventually("the refusal is logged", || log.text().contains("[ERROR]"));
+    assert!(!log.text().contains("service=ssh-2"));
+}

@@ -34,7 +34,7 @@ pub struct Process {
     pub threads: u64,
     /// The CPU time that the process has used, in user and system mode together.
     pub cpu_seconds: f64,
-    /// Number of log lines that were lost because the log could not be written fast enough.
+    /// Number of log lines that were lost because the log could not be written, or not fast enough.
     pub log_lines_lost: u64,
 }
 

@@ -202,7 +202,7 @@ pub const METRICS: &[Metric<Snapshot>] = &[
     ),
     counter(
         "tcpffee_log_lines_lost_total",
-        "Log lines lost because the log could not be written fast enough.",
+        "Log lines lost because the log could not be written, or not fast enough.",
         |node, out| out.value(node.overview.process.log_lines_lost),
     ),
     gauge(

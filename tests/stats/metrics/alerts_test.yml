@@ -355,7 +355,7 @@ tests:
           - exp_labels: { severity: warning, instance: a }
             exp_annotations:
               summary: "a loses log lines"
-              description: "Its standard error is not read fast enough for its log levels."
+              description: "Its log's disk is full, or its standard error is not read fast enough for its log levels."
   - interval: 1m
     input_series:
       - series: 'up{job="tcpffee",instance="a"}'
