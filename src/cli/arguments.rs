@@ -105,6 +105,7 @@ const CONNECTIONS_HELP: &str = "\
 Examples:
   tcpffee connections --ip 192.0.2.7               the connections of one client
   tcpffee connections --group birch --json         those of a group, for programs
+  tcpffee connections --service mail               those of a service
   tcpffee connections --source 10.0.0.1:33258      the client behind a line of a server's log
   tcpffee connections close --ip 192.0.2.7         close those of the client
   tcpffee connections close --host 192.0.2.20      close all to that machine";
@@ -309,7 +310,7 @@ Examples:
 #[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
 pub(crate) enum ConnectionsTask {
     /// Reset the selected connections and UDP sessions on this node; the clients keep their groups
-    #[command(group = ArgGroup::new("which").args(["ip", "group", "host", "source"]).required(true).multiple(true))]
+    #[command(group = ArgGroup::new("which").args(["ip", "group", "service", "host", "source"]).required(true).multiple(true))]
     Close(ConnectionsFilter),
 }
 

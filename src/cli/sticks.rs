@@ -8,10 +8,10 @@ use super::Exit;
 use super::client::{Failure, RunningProcess};
 use super::output::{Column, Table, duration, escaped, left, right};
 use super::pages::{List, group_handle};
-use crate::config::StateDir;
+use crate::config::{StateDir, no_such_service};
 use crate::control::command::Query;
 use crate::control::{SticksQuery, address_or_network};
-use crate::stats::api::services::{ServiceSummary, no_such_service};
+use crate::stats::api::services::ServiceSummary;
 use crate::stats::api::stick_table::{Stick, group_within};
 
 /// The options of `tcpffee sticks`: which sticks to print, and in which format.

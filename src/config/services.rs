@@ -23,7 +23,7 @@ use super::table::{Entry, Table};
 use super::{Balance, ClientPattern, GroupSettings};
 use super::{access, checks, peers, service_checks, sockets};
 use crate::logging::Program;
-use crate::util::stable_hash;
+use crate::util::{listed, quoted, stable_hash};
 
 const MAX_SERVICES: usize = 256;
 
@@ -57,6 +57,18 @@ impl ServiceId {
 pub(crate) fn is_service_name(name: &str) -> bool {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
     (1..=MAX_SERVICE_NAME).contains(&name.len()) && name.bytes().all(is_plain)
+}
+
+/// Returns the error for a request that names a service which is not among the configured `names`.
+pub(crate) fn no_such_service(name: &str, names: &[&str]) -> String {
+    if names.is_empty() {
+        return "the file has no named services".to_owned();
+    }
+    format!(
+        "there is no service {}; services are {}",
+        quoted(name),
+        listed(names, 20)
+    )
 }
 
 /// Reads and validates the whole file with all its services. Problems go to the table's report,

@@ -25,6 +25,10 @@ pub struct ConnectionsFilter {
     /// Only connections of this group
     #[arg(long, value_name = "GROUP", value_hint = ValueHint::Other)]
     pub(crate) group: Option<String>,
+    /// Only connections of this named service, even if it has been removed
+    #[arg(long, value_name = "NAME", value_hint = ValueHint::Other)]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) service: Option<String>,
     /// Only connections to the given machine, in all services, even of removed groups
     #[arg(long, value_name = "ADDRESS", value_parser = host, value_hint = ValueHint::Hostname)]
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -39,13 +43,15 @@ impl ConnectionsFilter {
     /// Looks up what the options name.
     ///
     /// # Errors
-    /// The group is unknown, or the host has neither a group nor a connection.
+    /// The group or service is unknown, or the host has neither a group nor a connection.
     pub(crate) fn selection(&self, proxy: &View) -> Result<Selection, String> {
         let address = self.ip.as_deref().map(address_filter).transpose()?;
         let of_group = self.group.as_deref().map(|it| proxy.select_group(it));
         let machine = self.host.as_ref().and_then(ChosenGroups::machine);
+        let service = self.service.as_deref().map(|it| proxy.select_service(it));
         Ok(Selection {
             address,
+            services: service.transpose()?.map(|id| vec![id]),
             machine: machine.map(|it| proxy.select_machine(it)).transpose()?,
             source: self.source,
             ..of_group.transpose()?.unwrap_or_default()
@@ -58,6 +64,7 @@ impl fmt::Display for ConnectionsFilter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.ip.iter().try_for_each(|it| write!(f, " --ip {it}"))?;
         (self.group.iter()).try_for_each(|it| write!(f, " --group {it}"))?;
+        (self.service.iter()).try_for_each(|it| write!(f, " --service {it}"))?;
         self.host.iter().try_for_each(|it| write!(f, " {it}"))?;
         (self.source.iter()).try_for_each(|it| write!(f, " --source {it}"))
     }

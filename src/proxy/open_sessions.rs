@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use super::worker::Worker;
 use super::{End, Proxy, View};
-use crate::config::ServiceId;
+use crate::config::{ServiceId, no_such_service};
 use crate::groups::{GroupName, Machine, Named, StickId};
 use crate::net::address::{Endpoint, Port};
 use crate::stick_table::question::Question;
@@ -138,6 +138,24 @@ impl View {
             return Err(why.to_owned());
         }
         Ok(machine)
+    }
+
+    /// Returns the id of the configured or removed service with this name.
+    ///
+    /// # Errors
+    /// The service is not configured, and has no sessions.
+    pub(crate) fn select_service(&self, name: &str) -> Result<ServiceId, String> {
+        let (config, id) = (&self.generation().config, ServiceId::of(name));
+        let selection = Selection {
+            services: Some(vec![id]),
+            ..Selection::default()
+        };
+        let count = || self.count_sessions(&selection, false);
+        if config.service(id).is_none() && count().map_err(|it| it.to_string())? == 0 {
+            let names = config.services.iter().filter_map(|it| it.name.as_deref());
+            return Err(no_such_service(name, &Vec::from_iter(names)));
+        }
+        Ok(id)
     }
 
     /// Returns the name of a configured or removed group, or `None` if the name is forgotten.

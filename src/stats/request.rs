@@ -8,6 +8,7 @@ use std::str::FromStr;
 use super::api::Statistics;
 use super::response::Response;
 use crate::util::bytes::hex_digit;
+use crate::util::quoted;
 
 /// The path of the page that reports whether this node is healthy.
 pub const HEALTH_PATH: &str = "/api/v1/health";
@@ -194,16 +195,6 @@ pub fn percent_decoded(text: &str, plus: Plus) -> Result<Cow<'_, str>, Response>
     let text = String::from_utf8(bytes);
     text.map(Cow::Owned)
         .map_err(|_| Response::problem(400, "the percent-encoded text is not UTF-8"))
-}
-
-/// Quotes text from a request for use in an error message. The text is escaped, and shortened if it
-/// is long.
-pub fn quoted(text: &str) -> String {
-    const MAX_CHARS: usize = 60;
-    match text.char_indices().nth(MAX_CHARS) {
-        None => format!("{text:?}"),
-        Some((at, _)) => format!("{:?}…", &text[..at]),
-    }
 }
 
 #[cfg(test)]

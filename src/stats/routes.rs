@@ -6,10 +6,11 @@ use super::api::{
     Statistics, config, connections, events, explain, failures, groups, health, healthchecks,
     overview, peers, raft, ready, services, stick_table,
 };
-use super::request::{Access, HEALTH_PATH, Plus, READY_PATH, Request, percent_decoded, quoted};
+use super::request::{Access, HEALTH_PATH, Plus, READY_PATH, Request, percent_decoded};
 use super::response::Response;
 use super::server::Handler;
 use super::{metrics, spec, ui};
+use crate::util::quoted;
 
 /// A path of the API with its handler. A name in braces at the end of the path, such as `{id}`, is
 /// a placeholder for a parameter.

@@ -29,6 +29,16 @@ pub fn counted(count: u64, noun: &str) -> String {
     }
 }
 
+/// Quotes text from a request for use in an error message. The text is escaped, and shortened if it
+/// is long.
+pub fn quoted(text: &str) -> String {
+    const MAX_CHARS: usize = 60;
+    match text.char_indices().nth(MAX_CHARS) {
+        None => format!("{text:?}"),
+        Some((at, _)) => format!("{:?}…", &text[..at]),
+    }
+}
+
 /// Returns a hash of `text` that is the same on all nodes and in all versions of tcpffee.
 pub(crate) fn stable_hash(text: &str) -> u64 {
     let bytes = <sha2::Sha256 as sha2::Digest>::digest(text).into_iter();

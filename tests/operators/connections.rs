@@ -298,6 +298,35 @@ fn the_connections_of_a_removed_service_keep_its_name_through_an_upgrade() {
 }
 
 #[test]
+fn a_service_selects_its_connections_even_after_its_removal() {
+    let service = |name, port| format!("[services.{name}]\nports = {port}\nservers = '$b'\n");
+    let (mail, web) = (service("mail", 5281), service("web", 5282));
+    let mut scene = Scene::start(&format!("{FILE}{mail}{web}"));
+    assert!(listed(&scene, "--service mail").is_empty());
+    let [of_top_level, first, second, of_web] = [(0, 5280), (0, 5281), (1, 5281), (0, 5282)]
+        .map(|(client, port)| scene.open(client, port, b"").1);
+    assert_eq!(listed(&scene, "--service mail").len(), 2);
+    let client = scene.block.client(0);
+    scene.command(&format!("connections close --service mail --ip {client}"));
+    assert_reset(&first);
+
+    scene.reload(&format!("{FILE}{web}"));
+    scene.proxy.upgrade();
+    assert_eq!(listed(&scene, "--service mail")[0]["service"], "mail");
+    scene.command("connections close --service mail");
+    assert_reset(&second);
+    for command in [&["connections"][..], &["connections", "close"]] {
+        let answer = scene
+            .proxy
+            .subcommand(&[command, &["--service", "mail"]].concat());
+        expect(&answer, 1, &["there is no service", "web"]);
+    }
+    for stream in [of_top_level, of_web] {
+        client::exchange(&stream, b"still here").unwrap();
+    }
+}
+
+#[test]
 fn a_short_name_is_refused_while_a_group_with_a_forgotten_name_has_connections() {
     let web = "[services.web]\nports = 5280\nsticky = false\ngroups.a.portmap = '$a'\n";
     let mail =

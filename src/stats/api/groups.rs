@@ -17,7 +17,7 @@ use crate::config::GroupId;
 use crate::groups::{self, Status, StickId};
 use crate::proxy::generation::Generation;
 use crate::proxy::{End, GroupTraffic};
-use crate::stats::request::{Request, quoted};
+use crate::stats::request::Request;
 #[cfg(test)]
 use crate::stats::response::Problem;
 use crate::stats::response::Response;
@@ -25,8 +25,8 @@ use crate::stats::response::Response;
 use crate::stats::spec::document::{Busy, Refused};
 use crate::stick_table::Key;
 use crate::stick_table::listing::RemainingSticks;
-use crate::util::listed;
 use crate::util::locks::Lock;
+use crate::util::{listed, quoted};
 
 /// The number of targets after which a page of groups ends. Each target of a health check is
 /// weighted as 16 targets, because it is listed with its history of results.

@@ -8,11 +8,10 @@ use super::Statistics;
 use super::health::is_failing;
 use crate::groups::Status;
 use crate::net::address::Port;
-use crate::stats::request::{Request, quoted};
+use crate::stats::request::Request;
 use crate::stats::response::Response;
 #[cfg(test)]
 use crate::stats::spec::document::{Busy, Refused};
-use crate::util::listed;
 
 /// Lists the services
 ///
@@ -88,16 +87,4 @@ impl Statistics {
         rows.sort_by(|one, other| one.name.cmp(&other.name));
         rows
     }
-}
-
-/// Returns the error for a request that names a service which is not among the configured `names`.
-pub(crate) fn no_such_service(name: &str, names: &[&str]) -> String {
-    if names.is_empty() {
-        return "the file has no named services".to_owned();
-    }
-    format!(
-        "there is no service {}; services are {}",
-        quoted(name),
-        listed(names, 20)
-    )
 }

@@ -4,11 +4,10 @@ use serde::{Deserialize, Serialize};
 #[cfg(test)]
 use utoipa::ToSchema;
 
-use super::services::no_such_service;
 use super::{Statistics, seconds};
-use crate::config::GroupId;
+use crate::config::{GroupId, no_such_service};
 use crate::groups::{Groups, StickId};
-use crate::stats::request::{Query, Request, quoted};
+use crate::stats::request::{Query, Request};
 #[cfg(test)]
 use crate::stats::response::Problem;
 use crate::stats::response::Response;
@@ -16,6 +15,7 @@ use crate::stats::response::Response;
 use crate::stats::spec::document::{Busy, Refused};
 use crate::stick_table::listing::EntryView;
 use crate::stick_table::{AddressFilter, ClientIp, Cursor, Key, KeyRef, PageLimits};
+use crate::util::quoted;
 
 /// The maximum total size of the key slices on one page of sticks. A slice is the part of a key
 /// that is taken from the client's first message. The limit is needed because clients control the

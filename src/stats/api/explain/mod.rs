@@ -25,12 +25,12 @@ use crate::net::address::Port;
 use crate::proxy::generation::Generation;
 use crate::proxy::service::Service;
 use crate::proxy::{End, FailedSession, OpenSession};
-use crate::stats::request::{Query, Request, quoted};
+use crate::stats::request::{Query, Request};
 use crate::stats::response::Response;
 #[cfg(test)]
 use crate::stats::spec::document::{Busy, Refused};
 use crate::stick_table::{Cursor, Key, Refusal};
-use crate::util::counted;
+use crate::util::{counted, quoted};
 use forecast::{Forecast, Forecaster};
 use history::FormerGroup;
 use question::{Question, resembles_address};

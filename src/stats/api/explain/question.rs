@@ -2,16 +2,14 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use crate::config::{self, KeyType, MAX_SLICE_END, Protocol, ServiceSettings};
+use crate::config::{self, KeyType, MAX_SLICE_END, Protocol, ServiceSettings, no_such_service};
 use crate::control::command::ExplainQuery;
 use crate::net::address::Port;
 use crate::proxy::generation::Generation;
 use crate::proxy::service::Service;
 use crate::proxy::{FailedSession, Selection};
-use crate::stats::api::services::no_such_service;
-use crate::stats::request::quoted;
 use crate::stick_table::{AddressFilter, ClientIp, Key};
-use crate::util::listed;
+use crate::util::{listed, quoted};
 
 pub(super) struct Question<'g> {
     pub address: Option<IpAddr>,
