@@ -94,13 +94,11 @@ fn identify(
 }
 
 /// Checks that this node could open both Raft stores and its fallback stick table. This is safe
-/// while another process uses the files. Returns a member that last ran a version before 0.4.0, if
-/// there is one.
+/// while another process uses the files.
 pub(crate) fn check_stores(
     config: &ProcessSettings,
     environment: &Environment,
-) -> Result<Option<NodeId>, StartError> {
-    let mut too_old = None;
+) -> Result<(), StartError> {
     let own = if own_host::is_identified_by_host(config, environment) {
         own_host::guess_by_host(config, environment)?.map(node_id)
     } else {
@@ -108,15 +106,13 @@ pub(crate) fn check_stores(
     };
     for (group, own) in own.into_iter().flat_map(|own| GROUPS.map(|it| (it, own))) {
         let folder = environment.raft_path.join(group.folder());
-        let membership = store::inspect(&folder, own).map_err(|source| {
+        store::inspect(&folder, own).map_err(|source| {
             let group = group.name().to_owned();
             driver::StartError::Store { group, source }
         })?;
-        let mut versions = membership.iter().flat_map(|it| it.versions());
-        too_old = too_old.or(versions.find(|(_, version)| *version < group.oldest_version()));
     }
     own_table::check(config, environment)?;
-    Ok(too_old.map(|(member, _)| member))
+    Ok(())
 }
 
 /// Returns the errors that would stop a start while it finds this node in `[[peers]]`, opens the

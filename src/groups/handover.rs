@@ -23,7 +23,8 @@ pub struct HandedGroup {
     up_since: Option<Millis>,
     /// The number of failed connects, keyed by the target's configured address.
     failed_connects: BTreeMap<String, u64>,
-    /// Always empty. It is sent because 0.7.1 and earlier versions require the field.
+    /// Always empty. Releases up to 0.9.0 do not take over without this field.
+    #[serde(default)]
     avoided: BTreeMap<String, Vec<IpAddr>>,
     /// For each host name, all of its addresses, beginning with the address in use.
     addresses: BTreeMap<String, Vec<IpAddr>>,

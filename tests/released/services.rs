@@ -20,7 +20,7 @@ use crate::support::{Backend, Proxy, client, eventually, http, netns};
 
 const RELEASES: &[&str] = &[
     "cb4ee22", "8ec6f983", "99c97aae", "2ded4346", "4e8bd8ab", "f393544c", "5e37b24d", "4f5701d6",
-    "4f38cc7b", "69886afe",
+    "4f38cc7b", "69886afe", "b16f0378",
 ];
 
 #[derive(Deserialize)]

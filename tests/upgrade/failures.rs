@@ -136,36 +136,36 @@ fn a_version_that_cannot_read_the_state_gets_nothing() {
 }
 
 #[test]
-fn a_process_before_0_7_1_is_refused_with_the_step_and_a_later_one_is_not() {
+fn a_process_before_0_8_0_is_refused_with_the_step_and_a_later_one_is_not() {
     let mut serving = Serving::start();
     // The message in which 0.1.0 describes itself.
     let mut process = serde_json::json!({ "Process": {
         "clock_left_out_ms": 0, "fixed_settings": { "workers": "2" }, "open_descriptors": 51,
         "pid": 25707, "pid_file": 0, "resolved": [], "statistics_listener": 1, "workers": 2,
     }});
-    for (version, format) in [("0.1.0", 1), ("0.4.0", 2), ("0.7.0", 2)] {
+    for (version, format) in [("0.1.0", 1), ("0.4.0", 2), ("0.7.1", 2)] {
         process["Process"]["version"] = version.into();
         process["Process"]["format"] = format.into();
         let mut mediator = Mediator::start(&serving.proxy);
         *mediator.hold("Process") = process.clone();
         mediator.pass();
-        let step = "upgrade to 0.7.1 first, or restart";
+        let step = "upgrade to 0.8.0 first, or restart";
         serving.assert_failed(&mediator.pass_refusal(), 7, step);
     }
     let mut mediator = Mediator::start(&serving.proxy);
-    mediator.hold("Process")["Process"]["version"] = "0.7.1".into();
+    mediator.hold("Process")["Process"]["version"] = "0.8.0".into();
     mediator.finish();
     serving.proxy.follow_upgrade();
     serving.assert_undisturbed();
 }
 
 #[test]
-fn going_back_to_a_release_before_0_7_1_needs_a_restart() {
+fn going_back_to_a_release_before_0_8_0_needs_a_restart() {
     let serving = Serving::start();
     let mut mediator = Mediator::start(&serving.proxy);
-    mediator.hold("Hello")["Hello"]["version"] = "0.7.0".into();
+    mediator.hold("Hello")["Hello"]["version"] = "0.7.1".into();
     mediator.pass();
-    serving.assert_failed(&mediator.result(), 7, "go back to 0.7.1 first");
+    serving.assert_failed(&mediator.result(), 7, "go back to 0.8.0 first");
 }
 
 #[test]

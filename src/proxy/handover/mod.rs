@@ -40,8 +40,7 @@ const SESSIONS_PER_MESSAGE: usize = MAX_DESCRIPTORS / 6;
 #[derive(Debug, Serialize, Deserialize)]
 pub struct HandedProxy {
     groups: Vec<HandedGroup>,
-    /// The names of the configured and the removed groups. 0.7.1 and earlier versions send none.
-    #[serde(default)]
+    /// The names of the configured and the removed groups.
     group_names: Vec<GroupName>,
     counters: HandedCounters,
     rates: HandedRates,

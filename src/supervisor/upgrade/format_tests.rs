@@ -12,7 +12,7 @@ use crate::stick_table::{Expirations, Key, Settings, Table, TableCopy};
 use crate::util::clock::Millis;
 
 /// The fields of the recorded messages that this version does not need.
-const UNUSED_FIELDS: [&str; 2] = ["awaits_hold", "last_answer"];
+const UNUSED_FIELDS: [&str; 1] = ["last_answer"];
 
 /// Whether `read` has every value of `sent`. It may have further fields.
 fn has_all(read: &Value, sent: &Value) -> bool {

@@ -69,7 +69,7 @@ pub use program::{CHANNEL_VARIABLE, Program};
 /// The version of the upgrade messages.
 const FORMAT: u32 = 2;
 /// The oldest release that this build takes over from or hands over to.
-const OLDEST_RELEASE: &str = "0.7.1";
+const OLDEST_RELEASE: &str = "0.8.0";
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 /// The default time for which each process of an upgrade waits for the other's next message. Some
 /// steps have their own timeouts.
@@ -127,7 +127,8 @@ pub struct Process {
     open_descriptors: usize,
     fixed_settings: FixedSettings,
     cluster: Option<crate::cluster::Requirements>,
-    /// The keys of `addresses`. Releases up to 0.7.1 require this field.
+    /// The keys of `addresses`. Releases up to 0.9.0 do not take over without this field.
+    #[serde(default)]
     resolved: BTreeSet<String>,
     /// The addresses of each resolved host name. The default lets this build read, and refuse, 0.1.0.
     #[serde(default)]
@@ -218,4 +219,23 @@ fn fixed_settings(
         .into_iter()
         .map(|(name, value)| (name.to_owned(), value))
         .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn versions_are_compared_by_their_numbers() {
+        let versions = ["0.7.1", "0.9.0", "0.9.10", "0.10.0", "1.0.0"];
+        for (at, version) in versions.iter().enumerate() {
+            for (other_at, other) in versions.iter().enumerate() {
+                assert_eq!(
+                    is_before(version, other),
+                    at < other_at,
+                    "{version} {other}"
+                );
+            }
+        }
+    }
 }

@@ -37,8 +37,6 @@ use crate::util::threads;
 /// How long the new process waits for each message of the old process, until it has taken over the
 /// connections. The time is long because the old process may itself be waiting for its cluster.
 const PREPARE_TIMEOUT: Duration = Duration::from_secs(30);
-/// The first release whose leader takes commands that a member before 0.4.0 could not read.
-const REJECTS_OLD_MEMBERS: &str = "0.8.0";
 /// The deadline for checking the Raft stores, measured from the first exchange with the old
 /// process. If the check is unfinished by then, the upgrade continues without it. Otherwise large
 /// stores or a slow disk could make every upgrade time out.
@@ -234,18 +232,9 @@ impl OldProcess {
             .recv_deadline(self.greeted + STORES_TIMEOUT)
             .unwrap_or_else(|_| {
                 log::info!("no time is left to check the whole Raft logs; the upgrade continues");
-                Ok(None)
+                Ok(())
             });
-        match checked.map_err(|error| TakeOverError::Cluster(error.to_string()))? {
-            // An earlier release as leader would refuse all commands of this process.
-            Some(member) if is_before(self.version(), REJECTS_OLD_MEMBERS) => {
-                Err(TakeOverError::Cluster(format!(
-                    "the member {member} last ran a version before 0.4.0: upgrade it to 0.7.1 first \
-                     or remove it, or stop all nodes and start the new version"
-                )))
-            }
-            _ => Ok(()),
-        }
+        checked.map_err(|error| TakeOverError::Cluster(error.to_string()))
     }
 
     /// Receives the listeners and, on a standalone node, the stick table from the old process.

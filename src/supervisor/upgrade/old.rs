@@ -25,6 +25,7 @@ use crate::control::{
 };
 use crate::net::channel::{Channel, Outgoing, is_closed};
 use crate::proxy;
+use crate::stick_table::replicated::ops;
 use crate::supervisor::systemd::{STEP_TIMEOUT, ServiceManager};
 use crate::supervisor::{Ending, Supervisor, host_names};
 use crate::util::disk_watch::{self, DiskTrouble, HANGS_AFTER, SLOW_SYNC};
@@ -42,17 +43,12 @@ const START_TIMEOUT: Duration = Duration::from_secs(40);
 const LAST_ORDERS_TIMEOUT: Duration = Duration::from_secs(5);
 const LAST_ORDERS_POLL: Duration = Duration::from_millis(5);
 
-/// The earlier releases, each with the newest version of stick commands and snapshots that it reads.
-const STICK_FORMATS: [(&str, u16); 8] = [
-    ("0.1.", 2),
-    ("0.2.", 3),
-    ("0.3.", 4),
-    ("0.4.", 5),
-    ("0.5.", 5),
-    ("0.6.", 5),
-    ("0.7.", 5),
-    ("0.8.", 5),
-];
+/// The versions of stick commands and snapshots, each with the first release that reads it.
+const STICK_FORMATS: [(u16, &str); 3] = [(3, "0.2.0"), (4, "0.3.0"), (5, "0.4.0")];
+const _: () = assert!(
+    STICK_FORMATS[STICK_FORMATS.len() - 1].0 == ops::VERSION,
+    "name the first release that reads the new format"
+);
 /// The version in `STICK_FORMATS` from which a release reads the table that a node saves by itself.
 const SAVE_FORMAT: u16 = 3;
 
@@ -146,10 +142,10 @@ impl Supervisor {
     fn check_reads_state(&self, version: &str) -> Result<(), Failure> {
         let cluster = self.mode.cluster();
         let stored = cluster.map_or(0, |it| it.node().replica().newest_version());
-        let mut too_old = STICK_FORMATS
+        let mut needed = STICK_FORMATS
             .iter()
-            .filter(|it| it.1 < stored.max(SAVE_FORMAT));
-        if !too_old.any(|it| version.starts_with(it.0)) {
+            .filter(|it| it.0 <= stored.max(SAVE_FORMAT));
+        if !needed.any(|(_, release)| is_before(version, release)) {
             return Ok(());
         }
         let way = if cluster.is_some() {

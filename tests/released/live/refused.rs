@@ -1,4 +1,4 @@
-//! This version does not replace a running release before 0.7.1. `.ci/released` runs this file, and
+//! This version does not replace a running release before 0.8.0. `.ci/released` runs this file, and
 //! no other, for such a release.
 
 use super::{GROUPS, released_program};
@@ -12,8 +12,8 @@ use crate::support::proxy::binary;
 fn an_upgrade_in_either_direction_needs_a_restart_and_cuts_nothing() {
     let release = released_program();
     for (from, to, step) in [
-        (&*release, binary(), "upgrade to 0.7.1 first, or restart"),
-        (binary(), &*release, "go back to 0.7.1 first, or restart"),
+        (&*release, binary(), "upgrade to 0.8.0 first, or restart"),
+        (binary(), &*release, "go back to 0.8.0 first, or restart"),
     ] {
         let config = ClusterConfig::standalone(GROUPS).set("expiration", 600);
         let mut cluster = TestCluster::new(1, GROUPS, config);
