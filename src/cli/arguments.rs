@@ -7,8 +7,10 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{ArgGroup, Args, CommandFactory, Parser, Subcommand, ValueHint};
 
 use super::drain::Drain;
+use super::enable::Enable;
 use super::exit;
 use super::import::Import;
+use super::orders::GroupOrHost;
 use super::status::GroupFilter;
 use super::sticks::SticksFilter;
 use crate::config::StateDir;
@@ -119,6 +121,14 @@ Examples:
   tcpffee drain birch --unless-last                only if another group can take its new clients
   tcpffee drain birch --wait --timeout 3600        return when it is empty, or after an hour";
 
+/// Shown at the end of the help of `disable` and `enable`.
+const GROUP_HELP: &str = "\
+Examples:
+  tcpffee drain birch            by name, until `tcpffee enable`
+  tcpffee disable 1              by id
+  tcpffee enable birch           undo either of them
+  tcpffee enable birch --wait    the same, but only once its server passes its health checks";
+
 /// Returns the text for `--version`: the version number, and the git commit if `build.rs` found
 /// one.
 fn long_version() -> &'static str {
@@ -173,6 +183,26 @@ pub(crate) enum Task {
     /// restarts, until `tcpffee enable` or until the group is removed.
     #[command(after_help = DRAIN_HELP)]
     Drain(Drain),
+    /// Send no clients to a group; its clients get another group when they connect next
+    ///
+    /// The group becomes Disabled. Open connections are cut only if the group has
+    /// `on_disabled = "reset"`. The group stays Disabled through reloads and restarts, until
+    /// `tcpffee enable` or until it is removed.
+    #[command(after_help = GROUP_HELP)]
+    Disable {
+        #[command(flatten)]
+        which: GroupOrHost,
+        /// Keep the order even if the group is removed and added again
+        #[arg(long)]
+        keep: bool,
+    },
+    /// Undo `drain` and `disable`, even if they are set in the configuration file
+    ///
+    /// A failing health check still applies: the group stays out of service until the check passes,
+    /// and the output mentions this. The configuration file applies again after the next successful
+    /// reload or restart.
+    #[command(after_help = GROUP_HELP)]
+    Enable(Enable),
     /// Show health, groups, clients and connections of the running process
     ///
     /// Exits with 0 if the node is healthy and with 1 if not, like /api/v1/health. Warnings do not
@@ -397,6 +427,8 @@ impl Task {
             Task::Demo => Some("`demo` has a configuration of its own"),
             Task::Order(_)
             | Task::Drain(_)
+            | Task::Disable { .. }
+            | Task::Enable(_)
             | Task::Explain { .. }
             | Task::Log { .. }
             | Task::Connections { .. }

@@ -100,9 +100,9 @@ impl RunningProcess {
         }
         let (mut lines, exit) = (self.lines(&response.text, &response.lines), response.exit);
         if response.text.starts_with(UNKNOWN_COMMAND) {
-            let advice = "the running process may be an older version without this command; restart it, \
-                          or use `tcpffee upgrade`, to run the installed version";
-            lines.push(advice.to_owned());
+            let advice = "the running process may be an older version without this command; run \
+                          `tcpffee upgrade` first, or restart it";
+            lines.push(self.with_options(advice));
         }
         Err(Failure { lines, exit })
     }
@@ -114,23 +114,6 @@ impl RunningProcess {
         let response = self.request(command, &mut |_| {})?;
         T::deserialize(response.data.unwrap_or_default())
             .map_err(|error| Failure::bad_response(&name, &error))
-    }
-
-    /// Works like [`RunningProcess::ask`] for a command that older versions lack. Returns `None` if the
-    /// running process is such a version; it has then changed nothing.
-    pub fn ask_if_known<T: DeserializeOwned>(
-        &self,
-        command: impl Into<Command>,
-    ) -> Result<Option<T>, Failure> {
-        let is_unknown = |it: &Failure| {
-            it.lines
-                .first()
-                .is_some_and(|it| it.starts_with(UNKNOWN_COMMAND))
-        };
-        match self.ask(command) {
-            Err(failure) if is_unknown(&failure) => Ok(None),
-            result => result.map(Some),
-        }
     }
 
     pub fn may_be_running(&self) -> bool {

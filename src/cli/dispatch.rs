@@ -55,22 +55,11 @@ pub fn main() -> ExitCode {
             ..
         } => send(Order::ConnectionsClose(filter)),
         Task::Drain(drain) => cli::drain(&state, drain),
+        Task::Disable { which, keep } => set_status(&state, &which, Status::Disabled, keep),
+        Task::Enable(enable) => cli::enable::enable(&state, &enable),
         Task::Cluster(ClusterTask::Form { yes }) => send(Order::ClusterForm { yes }),
         Task::Order(Order::ReloadWith { dry_run: true, .. }) => {
             preview_reload(&state, arguments.config.as_deref())
-        }
-        Task::Order(Order::Disable { group, host, keep }) => {
-            set_status(&state, (&group, host.as_deref()), Status::Disabled, keep)
-        }
-        Task::Order(Order::Enable {
-            group, host, wait, ..
-        }) => {
-            let which = (&*group, host.as_deref());
-            if wait.wait {
-                cli::enable::enable_when_passing(&state, which, wait.timeout)
-            } else {
-                set_status(&state, which, Status::Up, false)
-            }
         }
         Task::Order(order) => send(order.plain()),
     }

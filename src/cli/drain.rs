@@ -7,13 +7,12 @@ use clap::ValueHint;
 
 use super::Exit;
 use super::client::{Failure, RunningProcess};
-use super::orders::{Ordered, give};
+use super::orders::{GroupOrHost, give};
 use super::output::{escaped, print, print_error};
 use super::wait::{NO_ANSWER, Wait};
 use crate::config::StateDir;
-use crate::control::chosen_groups::ChosenGroups;
 use crate::control::command::Query;
-use crate::control::order::{StatusOrder, time};
+use crate::control::order::{Order, OrderedGroup, StatusOrder, time};
 use crate::groups::{Machine, Status};
 use crate::stats::remaining::{Neighbours, Remaining};
 use crate::util::{counted, joined, listed, shell_word};
@@ -21,18 +20,12 @@ use crate::util::{counted, joined, listed, shell_word};
 /// The maximum number of other groups that a message names.
 const MAX_LISTED: usize = 10;
 
-const OLDER_PROCESS: &str = "the running process is an older version, which does not count the connections of removed groups";
-
 /// The arguments of `tcpffee drain`.
 #[derive(Clone, Debug, PartialEq, Eq, clap::Args)]
 #[command(about = None, long_about = None)]
 pub struct Drain {
-    /// The group's id, or its name
-    #[arg(required_unless_present = "host", default_value = "", hide_default_value = true, value_hint = ValueHint::Other)]
-    group: String,
-    /// Instead of GROUP: all groups with a target on the given machine, in all services
-    #[arg(long, value_name = "ADDRESS", conflicts_with = "group", value_hint = ValueHint::Hostname)]
-    host: Option<String>,
+    #[command(flatten)]
+    which: GroupOrHost,
     /// Keep the order even if the group is removed and added again
     #[arg(long)]
     keep: bool,
@@ -54,20 +47,26 @@ pub struct Drain {
 pub fn drain(state: &StateDir, arguments: Drain) -> ExitCode {
     let (process, started) = (RunningProcess::new(state), Instant::now());
     let order = StatusOrder {
-        groups: ChosenGroups::new((&arguments.group, arguments.host.as_deref())),
+        groups: arguments.which.chosen(),
         status: Status::Draining,
         keep: arguments.keep,
         unless_last: arguments.unless_last,
         waits: arguments.wait,
     };
-    let result = give(&process, &order).and_then(|groups| {
+    let GroupOrHost { group, host } = arguments.which;
+    let host = host.zip(order.groups.machine());
+    let result = give(&process, Order::SetStatus(order)).and_then(|mut groups| {
         if !arguments.wait {
             return Ok(Exit::Done);
+        }
+        // Messages name a single group as the operator has typed it.
+        if let (None, [only]) = (&host, &mut groups[..]) {
+            only.handle = group;
         }
         let watch = Watch {
             process: &process,
             groups,
-            host: arguments.host.zip(order.groups.machine()),
+            host,
         };
         watch.run(Wait::new(started, arguments.timeout), arguments.unless_last)
     });
@@ -77,7 +76,7 @@ pub fn drain(state: &StateDir, arguments: Drain) -> ExitCode {
 /// The groups and the machine for which `drain --wait` waits.
 struct Watch<'p> {
     process: &'p RunningProcess,
-    groups: Vec<Ordered>,
+    groups: Vec<OrderedGroup>,
     /// The value of `--host`, and the machine that it names.
     host: Option<(String, Machine)>,
 }
@@ -106,7 +105,7 @@ struct Busy {
 impl Watch<'_> {
     /// Waits until everything is empty. With `unless_last`, then tests again that other groups can
     /// take the new clients, because another server may have died during the wait.
-    fn run(mut self, mut wait: Wait, unless_last: bool) -> Result<Exit, Failure> {
+    fn run(self, mut wait: Wait, unless_last: bool) -> Result<Exit, Failure> {
         let Some(mut empty) = self.await_empty(&mut wait)? else {
             // After a timeout, the operator may cut the remaining clients and stop the server.
             if unless_last && let Err(failure) = refuse_last_server(self.process, &self.groups) {
@@ -131,7 +130,7 @@ impl Watch<'_> {
 
     /// Returns the content of [`Progress::Empty`]. If the wait times out, or a group is Up again,
     /// prints the error and returns `None`.
-    fn await_empty(&mut self, wait: &mut Wait) -> Result<Option<Vec<Emptied>>, Failure> {
+    fn await_empty(&self, wait: &mut Wait) -> Result<Option<Vec<Emptied>>, Failure> {
         let (mut progress, mut busy) = (Some(self.poll()?), Busy::default());
         let (mut was_empty, mut has_advised) = (false, false);
         loop {
@@ -185,19 +184,18 @@ impl Watch<'_> {
         }
     }
 
-    fn poll(&mut self) -> Result<Progress, Failure> {
+    fn poll(&self) -> Result<Progress, Failure> {
         let mut empty = Vec::new();
-        for group in &mut self.groups {
+        for group in &self.groups {
             let left = ask_remaining(self.process, group)?;
-            group.stick_id = Some(left.stick_id);
-            let subject = format!("group {}", group.name);
+            let subject = format!("group {}", group.handle);
             if left.is_up {
-                return Ok(Progress::UpAgain(group.name.clone()));
+                return Ok(Progress::UpAgain(group.handle.clone()));
             } else if let Some(summary) = summary(&left) {
                 return Ok(Progress::Busy(Busy {
                     subject,
                     summary,
-                    remedy: remedy(&group.name, &left),
+                    remedy: remedy(&group.handle, &left),
                     needs_remedy: left.everybody.is_some(),
                 }));
             }
@@ -208,10 +206,6 @@ impl Watch<'_> {
         };
         let subject = format!("host {host}");
         let neighbours = self.ask_neighbours(Some(machine.clone()))?;
-        let neighbours = neighbours.unwrap_or_else(|| Neighbours {
-            warnings: [OLDER_PROCESS.to_owned()].into(),
-            ..Neighbours::default()
-        });
         let busy = Vec::from_iter(
             connections_of(&neighbours)
                 .into_iter()
@@ -233,11 +227,9 @@ impl Watch<'_> {
         Ok(Progress::Empty(empty))
     }
 
-    /// Returns `None` if the running process is too old to know the question.
-    fn ask_neighbours(&self, machine: Option<Machine>) -> Result<Option<Neighbours>, Failure> {
+    fn ask_neighbours(&self, machine: Option<Machine>) -> Result<Neighbours, Failure> {
         let drained = self.groups.iter().filter_map(|it| it.stick_id).collect();
-        self.process
-            .ask_if_known(Query::Neighbours { machine, drained })
+        self.process.ask(Query::Neighbours { machine, drained })
     }
 
     /// Returns a warning if other groups have connections to the machine of the drained group.
@@ -246,7 +238,6 @@ impl Watch<'_> {
         let Ok(neighbours) = self.ask_neighbours(None) else {
             return Some(unknown(NO_ANSWER));
         };
-        let neighbours = neighbours?;
         let Some(connections) = connections_of(&neighbours) else {
             return neighbours.doubts.first().map(|it| unknown(it));
         };
@@ -276,10 +267,10 @@ fn connections_of(neighbours: &Neighbours) -> Option<String> {
 
 /// Fails if one of the drained `groups` has the last working server for its new clients.
 /// `rolling-release.yml` looks for the words "do not stop".
-fn refuse_last_server(process: &RunningProcess, groups: &[Ordered]) -> Result<(), Failure> {
+fn refuse_last_server(process: &RunningProcess, groups: &[OrderedGroup]) -> Result<(), Failure> {
     let mut lines = Vec::new();
     for ordered in groups {
-        let group = &ordered.name;
+        let group = &ordered.handle;
         if ask_remaining(process, ordered)?.is_last_working {
             lines.push(process.with_options(&format!(
                 "do not stop the server of group {group}: no group that could take its new clients \
@@ -291,9 +282,9 @@ fn refuse_last_server(process: &RunningProcess, groups: &[Ordered]) -> Result<()
     lines.is_empty().ok_or_else(|| Failure::refused(lines))
 }
 
-fn ask_remaining(process: &RunningProcess, group: &Ordered) -> Result<Remaining, Failure> {
+fn ask_remaining(process: &RunningProcess, group: &OrderedGroup) -> Result<Remaining, Failure> {
     process.ask(Query::Remaining {
-        group: group.name.clone(),
+        group: group.handle.clone(),
         stick_id: group.stick_id,
     })
 }

@@ -1,4 +1,4 @@
-//! `tcpffee enable --wait`, which enables a group only after its server has passed its checks again.
+//! `tcpffee enable`. With `--wait`, it enables a group only after its server has passed its checks again.
 //!
 //! The command-line client does all the waiting. So the running process has nothing to undo after a
 //! timeout or Ctrl-C, and nothing to hand over at an upgrade.
@@ -6,16 +6,36 @@
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
+use clap::ValueHint;
+
 use super::Exit;
 use super::client::{Failure, RunningProcess};
-use super::orders::names_of;
+use super::orders::{GroupOrHost, give, set_status};
 use super::output::{escaped, print};
 use super::wait::{NO_ANSWER, Wait};
 use crate::config::StateDir;
 use crate::control::chosen_groups::ChosenGroups;
 use crate::control::command::{Query, WaitStart};
-use crate::control::order::{Order, OrderedGroup};
+use crate::control::order::{Order, time};
+use crate::groups::Status;
 use crate::stats::comeback::Comeback;
+
+/// The arguments of `tcpffee enable`.
+#[derive(Clone, Debug, PartialEq, Eq, clap::Args)]
+#[command(about = None, long_about = None)]
+pub(crate) struct Enable {
+    #[command(flatten)]
+    which: GroupOrHost,
+    /// Enable the group only after each of its health checks has passed again, and return when the
+    /// group is Up; a later `drain` or `disable` ends the wait. A replica that fails its role check
+    /// needs `enable` without --wait
+    #[arg(long)]
+    wait: bool,
+    /// Give up waiting after this time, such as 90 or 5m, and exit with 1; a group whose checks have
+    /// not passed stays out
+    #[arg(long, value_name = "TIME", requires = "wait", value_parser = time, value_hint = ValueHint::Other)]
+    timeout: Option<Duration>,
+}
 
 /// The two periods in which `enable --wait` waits.
 #[derive(Clone, Copy)]
@@ -55,29 +75,38 @@ impl Step {
     }
 }
 
-/// Waits until the checks of one group, or of all groups of a host, have passed. Then enables the
-/// groups, and waits until they are Up.
-pub(super) fn enable_when_passing(
-    state: &StateDir,
-    which: (&str, Option<&str>),
-    timeout: Option<Duration>,
-) -> ExitCode {
-    let result = run(&RunningProcess::new(state), which, timeout);
+/// Enables one group, or all groups of a host.
+pub(super) fn enable(state: &StateDir, arguments: &Enable) -> ExitCode {
+    if !arguments.wait {
+        return set_status(state, &arguments.which, Status::Up, false);
+    }
+    let result = enable_when_passing(
+        &RunningProcess::new(state),
+        &arguments.which,
+        arguments.timeout,
+    );
     result.map_or_else(|failure| failure.print(), |()| Exit::Done.into())
 }
 
-fn run(
+/// Waits until the checks of the chosen groups have passed. Then enables the groups, and waits until
+/// they are Up.
+fn enable_when_passing(
     process: &RunningProcess,
-    which: (&str, Option<&str>),
+    which: &GroupOrHost,
     timeout: Option<Duration>,
 ) -> Result<(), Failure> {
     let started = Instant::now();
-    let names = names_of(process, ChosenGroups::new(which))?;
+    let names = match which.chosen() {
+        ChosenGroups::Group(group) => vec![group],
+        ChosenGroups::Host { host, addresses } => {
+            process.ask(Query::GroupsAt { host, addresses })?
+        }
+    };
     let groups = names.iter().map(|name| ask(process, name, None));
     let groups = groups.collect::<Result<Vec<_>, _>>()?;
     let mut wait = Wait::new(started, timeout);
     let groups = finish_step(process, &mut wait, Step::AwaitChecks, groups)?;
-    let groups = enable(process, &mut wait, &groups)?;
+    let groups = enable_awaited(process, &mut wait, &groups)?;
     for group in finish_step(process, &mut wait, Step::AwaitUp, groups)? {
         let (name, waited) = (escaped(&group.handle), wait.waited());
         print(&format!("group {name} is Up after {waited}"));
@@ -130,19 +159,20 @@ fn finish_step(
 /// Enables `groups`, and returns their new state. Repeats the order if the process does not answer,
 /// as during a restart. The process refuses the order after a later `drain` or `disable`; the
 /// returned state then shows that.
-fn enable(
+fn enable_awaited(
     process: &RunningProcess,
     wait: &mut Wait,
     groups: &[Comeback],
 ) -> Result<Vec<Comeback>, Failure> {
     let give_orders = || {
-        let given = give_all(process, groups);
+        let awaited = groups.iter().map(|it| (it.handle.clone(), it.begun));
+        let given = give(process, Order::EnableAwaited(awaited.collect()));
         let now = ask_again(process, groups)?;
         let is_overruled = now.iter().any(|it| it.is_overruled);
         if is_overruled {
             Ok(now)
         } else {
-            given.map(|()| now)
+            given.map(|_| now)
         }
     };
     print(&format!(
@@ -154,25 +184,6 @@ fn enable(
         result = wait.poll(give_orders)?.map_or(result, Ok);
     }
     result
-}
-
-/// Sends the orders that enable `groups`, and prints their results. Several groups share one
-/// order, unless the process is too old for that.
-fn give_all(process: &RunningProcess, groups: &[Comeback]) -> Result<(), Failure> {
-    let awaited = Vec::from_iter(groups.iter().map(|it| (it.handle.clone(), it.begun)));
-    let order = Order::EnableAwaited(awaited.clone());
-    if groups.len() > 1
-        && let Some(results) = process.ask_if_known::<Vec<OrderedGroup>>(order)?
-    {
-        results
-            .iter()
-            .for_each(|it| process.print_report(&it.text, &it.lines));
-        return Ok(());
-    }
-    for (group, begun) in awaited {
-        let _ = process.order(Order::enable(group, Some(begun)).into())?;
-    }
-    Ok(())
 }
 
 fn ask(

@@ -1,16 +1,16 @@
 //! Commands that need preparation before they are sent to the running process. `reload --dry-run`
-//! reads the file given by `--config`, and `drain`, `disable` and `enable` take the form that the
-//! running version understands.
+//! reads the file given by `--config`, and `drain`, `disable` and `enable` look up their `--host`.
 
 use std::path::Path;
 use std::process::ExitCode;
+
+use clap::ValueHint;
 
 use super::Exit;
 use super::client::{Failure, RunningProcess, send};
 use super::output::{print, print_error};
 use crate::config::{self, StateDir};
 use crate::control::chosen_groups::ChosenGroups;
-use crate::control::command::Query;
 use crate::control::order::{Draft, Order, OrderedGroup, StatusOrder};
 use crate::groups::Status;
 
@@ -44,52 +44,30 @@ pub(super) fn preview_reload(state: &StateDir, file: Option<&Path>) -> ExitCode 
     }
 }
 
-/// A group that has got an order.
-pub(super) struct Ordered {
-    /// The name or number by which messages refer to the group.
-    pub name: String,
-    /// The id that finds the group even after a reload, if the process has reported it.
-    pub stick_id: Option<u32>,
+/// The arguments that choose the groups of `drain`, `disable` and `enable`.
+#[derive(Clone, Debug, PartialEq, Eq, clap::Args)]
+#[command(about = None, long_about = None)]
+pub(crate) struct GroupOrHost {
+    /// The group's id, or its name
+    #[arg(required_unless_present = "host", default_value = "", hide_default_value = true, value_hint = ValueHint::Other)]
+    pub(super) group: String,
+    /// Instead of GROUP: all groups with a target on the given machine, in all services
+    #[arg(long, value_name = "ADDRESS", conflicts_with = "group", value_hint = ValueHint::Hostname)]
+    pub(super) host: Option<String>,
 }
 
-/// Sends a `drain`, `disable` or `enable`, and prints its results.
-pub(super) fn give(process: &RunningProcess, order: &StatusOrder) -> Result<Vec<Ordered>, Failure> {
-    let typed = match &order.groups {
-        ChosenGroups::Group(group) => Some(group),
-        ChosenGroups::Host { .. } => None,
-    };
-    if typed.is_some() && !order.unless_last && !order.waits {
-        return give_one_by_one(process, order);
+impl GroupOrHost {
+    /// Looks up the name of a `--host`, which may block.
+    pub(super) fn chosen(&self) -> ChosenGroups {
+        ChosenGroups::new((&self.group, self.host.as_deref()))
     }
-    let results: Vec<OrderedGroup> = match process.ask_if_known(Order::SetStatus(order.clone()))? {
-        Some(results) => results,
-        None if order.unless_last => {
-            let (groups, keep) = (order.groups.clone(), order.keep);
-            process.ask(Order::DrainUnlessLast { groups, keep })?
-        }
-        None => return give_one_by_one(process, order),
-    };
-    let mut groups = Vec::new();
-    for group in results {
+}
+
+/// Sends a `drain`, `disable` or `enable`, and prints the result for each group.
+pub(super) fn give(process: &RunningProcess, order: Order) -> Result<Vec<OrderedGroup>, Failure> {
+    let groups: Vec<OrderedGroup> = process.ask(order)?;
+    for group in &groups {
         process.print_report(&group.text, &group.lines);
-        groups.push(Ordered {
-            name: typed.cloned().unwrap_or(group.handle),
-            stick_id: Some(group.stick_id),
-        });
-    }
-    Ok(groups)
-}
-
-/// Sends a command for each group of `order`, in the form that all versions understand.
-fn give_one_by_one(process: &RunningProcess, order: &StatusOrder) -> Result<Vec<Ordered>, Failure> {
-    let mut groups = Vec::new();
-    for name in names_of(process, order.groups.clone())? {
-        // A refused order is an error, and an accepted one has the exit code 0.
-        let _ = process.order(order.for_one(name.clone()).into())?;
-        groups.push(Ordered {
-            name,
-            stick_id: None,
-        });
     }
     Ok(groups)
 }
@@ -97,25 +75,14 @@ fn give_one_by_one(process: &RunningProcess, order: &StatusOrder) -> Result<Vec<
 /// Runs `tcpffee disable` or `tcpffee enable` for one group, or for all groups of a host.
 pub(super) fn set_status(
     state: &StateDir,
-    which: (&str, Option<&str>),
+    which: &GroupOrHost,
     status: Status,
     keep: bool,
 ) -> ExitCode {
     let order = StatusOrder {
         keep,
-        ..StatusOrder::new(ChosenGroups::new(which), status)
+        ..StatusOrder::new(which.chosen(), status)
     };
-    let result = give(&RunningProcess::new(state), &order);
+    let result = give(&RunningProcess::new(state), Order::SetStatus(order));
     result.map_or_else(|failure| failure.print(), |_| Exit::Done.into())
-}
-
-/// Returns the name or number of each chosen group.
-pub(super) fn names_of(
-    process: &RunningProcess,
-    groups: ChosenGroups,
-) -> Result<Vec<String>, Failure> {
-    match groups {
-        ChosenGroups::Group(group) => Ok(vec![group]),
-        ChosenGroups::Host { host, addresses } => process.ask(Query::GroupsAt { host, addresses }),
-    }
 }

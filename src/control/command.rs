@@ -58,7 +58,7 @@ pub(crate) enum Query {
         stick_id: Option<u32>,
     },
     /// Report which other groups, also removed ones, have connections to the machine of drained
-    /// groups. 0.8.0 and earlier versions lack this command.
+    /// groups.
     Neighbours {
         /// The machine of `--host`. With `None`, the machine is that of the `drained` groups.
         machine: Option<Machine>,
@@ -90,9 +90,7 @@ pub(crate) struct WaitStart {
     pub stick_id: u32,
     /// The time on the process's clock, which continues across an upgrade.
     pub at: Millis,
-    /// `None` if the process is of 0.7.1 or older.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub orders: Option<SeenOrders>,
+    pub orders: SeenOrders,
 }
 
 /// Marks the drain and disable orders that a group had got when `enable --wait` began. A later

@@ -11,7 +11,7 @@ use crossbeam_channel::{Receiver, Sender, bounded};
 use serde::{Deserialize, Serialize};
 
 use super::chosen_groups::ChosenGroups;
-use super::command::{SeenOrders, WaitStart};
+use super::command::WaitStart;
 use super::connections_filter::ConnectionsFilter;
 use super::import::ImportStep;
 use super::rebalance::RebalanceStep;
@@ -31,14 +31,6 @@ pub(super) const MAX_PENDING_RESPONSES: usize = 64;
 
 /// The maximum number of groups that the log names for one command.
 const MAX_NAMED_GROUPS: usize = 5;
-
-/// Shown at the end of the help of `disable` and `enable`.
-const GROUP_HELP: &str = "\
-Examples:
-  tcpffee drain birch            by name, until `tcpffee enable`
-  tcpffee disable 1              by id
-  tcpffee enable birch           undo either of them
-  tcpffee enable birch --wait    the same, but only once its server passes its health checks";
 
 /// A command that changes something in the running process. The doc comments of the variants are
 /// the command line's help.
@@ -81,73 +73,14 @@ pub(crate) enum Order {
     },
     /// Stop the running process, and print how it ended
     Stop,
-    /// `tcpffee drain`: send no new clients to a group. Its command line is defined separately,
-    /// because options such as `--wait` concern only the command-line client.
-    #[command(skip)]
-    Drain {
-        /// The group's id, or its name.
-        group: String,
-        /// Whether the drain outlasts the group's removal.
-        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-        keep: bool,
-    },
-    /// `tcpffee drain --unless-last`, in the form of 0.8.0 and earlier versions.
-    #[command(skip)]
-    DrainUnlessLast { groups: ChosenGroups, keep: bool },
     /// `tcpffee drain`, `disable` or `enable` for all chosen groups, or none. The response has an
-    /// [`OrderedGroup`] for each group. 0.8.0 and earlier versions lack this command.
+    /// [`OrderedGroup`] for each group.
     #[command(skip)]
     SetStatus(StatusOrder),
-    /// The end of `tcpffee enable --host --wait`: enable all these groups, or none if one of them has
-    /// got a later order. The response is that of `SetStatus`, and older versions lack it too.
+    /// The end of `tcpffee enable --wait`: enable all these groups, or none if one of them has
+    /// got a later order. The response is that of `SetStatus`.
     #[command(skip)]
     EnableAwaited(Vec<(String, WaitStart)>),
-    /// Send no clients to a group; its clients get another group when they connect next
-    ///
-    /// The group becomes Disabled. Open connections are cut only if the group has
-    /// `on_disabled = "reset"`. The group stays Disabled through reloads and restarts, until
-    /// `tcpffee enable` or until it is removed.
-    #[command(after_help = GROUP_HELP)]
-    Disable {
-        /// The group's id, or its name
-        #[arg(required_unless_present = "host", default_value = "", hide_default_value = true, value_hint = ValueHint::Other)]
-        group: String,
-        /// Instead of GROUP: all groups with a target on the given machine, in all services
-        #[arg(long, value_name = "ADDRESS", conflicts_with = "group", value_hint = ValueHint::Hostname)]
-        #[serde(skip)]
-        host: Option<String>,
-        /// Keep the order even if the group is removed and added again
-        #[arg(long)]
-        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-        keep: bool,
-    },
-    /// Undo `drain` and `disable`, even if they are set in the configuration file
-    ///
-    /// A failing health check still applies: the group stays out of service until the check passes,
-    /// and the output mentions this. The configuration file applies again after the next successful
-    /// reload or restart.
-    #[command(after_help = GROUP_HELP)]
-    Enable {
-        /// The group's id, or its name
-        #[arg(required_unless_present = "host", default_value = "", hide_default_value = true, value_hint = ValueHint::Other)]
-        group: String,
-        /// Instead of GROUP: all groups with a target on the given machine, in all services
-        #[arg(long, value_name = "ADDRESS", conflicts_with = "group", value_hint = ValueHint::Hostname)]
-        #[serde(skip)]
-        host: Option<String>,
-        #[command(flatten)]
-        #[serde(skip)]
-        wait: Box<EnableWait>,
-        /// The id by which the stick table refers to the group. If it is set, it selects the group,
-        /// because a reload earlier in the queue may give the number in `group` to another group.
-        #[arg(skip)]
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        stick_id: Option<u32>,
-        /// If it is set, the command is refused if the group has got a later drain or disable order.
-        #[arg(skip)]
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        seen: Option<SeenOrders>,
-    },
     /// `tcpffee sticks remove`: remove a client's stick from the stick table.
     #[command(skip)]
     SticksRemove {
@@ -182,22 +115,6 @@ pub(crate) enum Order {
     },
 }
 
-/// The options `--wait` and `--timeout` of `tcpffee enable`. They concern only the command-line
-/// client.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::Args)]
-#[command(about = None, long_about = None)]
-pub(crate) struct EnableWait {
-    /// Enable the group only after each of its health checks has passed again, and return when the
-    /// group is Up; a later `drain` or `disable` ends the wait. A replica that fails its role check
-    /// needs `enable` without --wait
-    #[arg(long)]
-    pub wait: bool,
-    /// Give up waiting after this time, such as 90 or 5m, and exit with 1; a group whose checks have
-    /// not passed stays out
-    #[arg(long, value_name = "TIME", requires = "wait", value_parser = time, value_hint = ValueHint::Other)]
-    pub timeout: Option<Duration>,
-}
-
 /// A `tcpffee drain`, `disable` or `enable` with its options.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -219,21 +136,6 @@ impl StatusOrder {
             keep: false,
             unless_last: false,
             waits: false,
-        }
-    }
-
-    /// Returns this command for one `group`, in the form that all versions understand. That form has
-    /// no option but `--keep`.
-    pub fn for_one(&self, group: String) -> Order {
-        let keep = self.keep;
-        match self.status {
-            Status::Up => Order::enable(group, None),
-            Status::Draining => Order::Drain { group, keep },
-            Status::Disabled => Order::Disable {
-                group,
-                host: None,
-                keep,
-            },
         }
     }
 }
@@ -260,8 +162,9 @@ impl std::fmt::Display for StatusOrder {
 pub(crate) struct OrderedGroup {
     /// The number or name by which commands find the group.
     pub handle: String,
-    /// The id by which `--wait` finds the group, even after a reload has renumbered it.
-    pub stick_id: u32,
+    /// The id by which `--wait` finds the group, even after a reload has renumbered it. `None` for
+    /// a removed group, whose order `enable` has ended.
+    pub stick_id: Option<u32>,
     /// The sentence that the command prints for the group.
     pub text: String,
     /// The detail lines that are printed below `text`.
@@ -278,26 +181,11 @@ pub(crate) struct Draft {
 }
 
 impl Order {
-    /// Creates the command that enables one group. `begun` is set for `enable --wait`.
-    pub fn enable(group: String, begun: Option<WaitStart>) -> Order {
-        Order::Enable {
-            group,
-            host: None,
-            wait: Box::default(),
-            stick_id: begun.map(|it| it.stick_id),
-            seen: begun.and_then(|it| it.orders),
-        }
-    }
-
     /// Returns whether the command acts on groups, sticks or connections, which a witness lacks.
     pub fn concerns_clients(&self) -> bool {
         match self {
-            Order::Drain { .. }
-            | Order::DrainUnlessLast { .. }
-            | Order::SetStatus(_)
+            Order::SetStatus(_)
             | Order::EnableAwaited(_)
-            | Order::Disable { .. }
-            | Order::Enable { .. }
             | Order::SticksRemove { .. }
             | Order::SticksMove { .. }
             | Order::SticksImport(_)
@@ -347,13 +235,6 @@ impl std::fmt::Display for Order {
                 to.iter().try_for_each(|to| write!(f, " --to {to}"))
             }
             Order::Stop => f.write_str("stop"),
-            Order::Drain { group, keep } => write!(f, "drain {group}{}", option(keep, " --keep")),
-            Order::DrainUnlessLast { groups, keep } => {
-                write!(f, "drain {groups}{} --unless-last", option(keep, " --keep"))
-            }
-            Order::Disable { group, keep, .. } => {
-                write!(f, "disable {group}{}", option(keep, " --keep"))
-            }
             Order::SetStatus(order) => order.fmt(f),
             Order::EnableAwaited(groups) => {
                 write!(
@@ -362,7 +243,6 @@ impl std::fmt::Display for Order {
                     listed(groups.iter().map(|it| &it.0), MAX_NAMED_GROUPS)
                 )
             }
-            Order::Enable { group, .. } => write!(f, "enable {group}"),
             Order::SticksRemove { key } => write!(f, "sticks remove {key}"),
             Order::SticksMove { key, group, close } => {
                 write!(f, "sticks move {key} {group}{}", option(close, " --close"))

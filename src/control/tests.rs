@@ -8,12 +8,15 @@ use std::{fs, thread};
 
 use crossbeam_channel::{Receiver, unbounded};
 
+use super::chosen_groups::ChosenGroups;
 use super::client::{Outcome, RequestError, request};
 use super::command::{Command, Query, StatusSource};
+use super::order::StatusOrder;
 use super::order::{Order, PendingOrder};
 use super::*;
 use crate::control::order::MAX_PENDING_RESPONSES;
 use crate::control::pid_file::PidFile;
+use crate::groups::Status;
 
 const LONG: Duration = Duration::from_secs(20);
 
@@ -476,21 +479,19 @@ fn status_is_answered_while_the_supervisor_is_busy() {
     );
 }
 
+fn set_status(status: Status) -> Order {
+    Order::SetStatus(StatusOrder::new(
+        ChosenGroups::Group("birch".to_owned()),
+        status,
+    ))
+}
+
 #[test]
 fn an_order_reaches_the_supervisor_as_it_was_given() {
-    let group = || "birch".to_owned();
     let (running, orders) = Running::start();
     for order in [
-        Order::Drain {
-            group: group(),
-            keep: false,
-        },
-        Order::Disable {
-            host: None,
-            group: group(),
-            keep: true,
-        },
-        Order::enable(group(), None),
+        set_status(Status::Draining),
+        set_status(Status::Up),
         Order::SticksRemove {
             key: "::1/a\\x00".to_owned(),
         },
@@ -508,10 +509,6 @@ fn an_order_reaches_the_supervisor_as_it_was_given() {
 #[test]
 fn the_protocol_is_the_one_of_released_versions() {
     let group = || "birch".to_owned();
-    let drain = |keep| Order::Drain {
-        group: group(),
-        keep,
-    };
     let sticks = Command::Query(Query::Sticks(SticksQuery {
         group: Some(group()),
         ..SticksQuery::default()
@@ -526,23 +523,9 @@ fn the_protocol_is_the_one_of_released_versions() {
             Order::ClusterForm { yes: true }.into(),
             r#"{"cluster_form":{"yes":true}}"#,
         ),
-        (drain(false).into(), r#"{"drain":{"group":"birch"}}"#),
         (
-            drain(true).into(),
-            r#"{"drain":{"group":"birch","keep":true}}"#,
-        ),
-        (
-            Order::Disable {
-                host: None,
-                group: group(),
-                keep: false,
-            }
-            .into(),
-            r#"{"disable":{"group":"birch"}}"#,
-        ),
-        (
-            Order::enable(group(), None).into(),
-            r#"{"enable":{"group":"birch"}}"#,
+            set_status(Status::Draining).into(),
+            r#"{"set_status":{"groups":{"group":"birch"},"status":"Draining","keep":false,"unless_last":false,"waits":false}}"#,
         ),
         (remove.into(), r#"{"sticks_remove":{"key":"::1"}}"#),
         (Command::Query(Query::Status), r#""status""#),

@@ -57,7 +57,8 @@ impl StandingOrder {
         self.status.is_some() && self.status != self.kept
     }
 
-    /// Returns whether a hold keeps the group out, and no more severe order of an operator.
+    /// Returns whether a hold decides the group's status. It does not if an operator has given a more
+    /// severe order.
     pub fn is_held(self) -> bool {
         self.is_hold && self.status == self.kept
     }

@@ -292,12 +292,19 @@ impl Host {
     /// Carries out `tcpffee drain`, `disable` or `enable` on this node, depending on `status`.
     pub fn order(&mut self, group: &str, status: Status, keep: bool) -> Result<(), String> {
         self.runtime.phase_changed();
-        let given = self.noting_reviews(|it| {
+        self.noting_reviews(|it| {
             it.failover.step(&it.proxy, &mut it.manager);
-            it.manager
-                .set_status(&it.proxy, (group, status, keep), || ())
-        });
-        given.map(drop)
+            let (manager, generation) = (&mut it.manager, it.proxy.generation());
+            match generation.groups.find(group) {
+                Ok(group) => manager
+                    .set_statuses(&it.proxy, &[(group, status)], keep, || ())
+                    .map(drop),
+                Err(_) if status == Status::Up => {
+                    manager.enable_removed(&it.proxy, group, || ()).map(drop)
+                }
+                Err(error) => Err(error),
+            }
+        })
     }
 
     /// Saves the node's fallback stick table to the simulated machine, unless the disk is full. The

@@ -45,15 +45,20 @@ impl Statistics {
         if generation.config.is_witness {
             return Err(WITNESS_REFUSAL.to_owned());
         }
-        let mut begun = match begun {
-            Some(begun) => begun,
-            None => WaitStart {
-                stick_id: generation.groups.find(wanted)?.stick_id.0,
-                at: self.sources.clock.now(),
-                orders: None,
-            },
-        };
         let cluster = self.sources.cluster.as_ref();
+        let begun = if let Some(begun) = begun {
+            begun
+        } else {
+            let group = generation.groups.find(wanted)?;
+            WaitStart {
+                stick_id: group.stick_id.0,
+                at: self.sources.clock.now(),
+                orders: SeenOrders {
+                    commands: group.order().commands,
+                    log_index: cluster.map_or(0, |it| it.node.replica().applied().0),
+                },
+            }
+        };
         let lacks_leader = cluster.is_some_and(|it| !it.node.has_lease());
         let Some(group) = generation.groups.by_stick_id(StickId(begun.stick_id)) else {
             let removed = Some("it is not configured any more".to_owned());
@@ -68,10 +73,6 @@ impl Statistics {
                 is_overruled: false,
             });
         };
-        let seen = *begun.orders.get_or_insert_with(|| SeenOrders {
-            commands: group.order().commands,
-            log_index: cluster.map_or(0, |it| it.node.replica().applied().0),
-        });
         let checks = self.sources.health.awaited_checks(group, begun.at);
         let obstacle = if group.settings.has_deciding_check() {
             let remedy = "run the command on another proxy, or without --wait";
@@ -96,7 +97,7 @@ impl Statistics {
             not_up,
             is_kept_out,
             lacks_leader,
-            is_overruled: self.has_later_order(&generation, group, seen),
+            is_overruled: self.has_later_order(&generation, group, begun.orders),
         })
     }
 

@@ -300,27 +300,21 @@ impl GroupManager {
         self.save(groups, Some(&mut orders));
     }
 
-    /// Carries out `drain`, `disable` or `enable` for the group named `wanted`. With `keep`, the
-    /// order outlasts the group's removal. `wait_for_cluster` must wait briefly for the cluster to
-    /// apply the order.
+    /// Carries out `enable` for the removed group named `wanted`, which ends the order that it has left.
+    /// `wait_for_cluster` must wait briefly for the cluster to apply that.
     ///
     /// # Errors
-    /// `wanted` does not name exactly one group, or a `--keep` order cannot be saved.
-    pub fn set_status(
+    /// `wanted` does not name exactly one removed group with an order, or the change cannot be saved.
+    pub fn enable_removed(
         &mut self,
         process: &dyn Process,
-        (wanted, status, keep): (&str, Status, bool),
+        wanted: &str,
         wait_for_cluster: impl FnOnce(),
     ) -> Result<Report, String> {
         let (link, generation) = (self.cluster.clone(), process.generation());
         // The Raft log may have an order for a group that this node has never had, in any service.
         let (removed, services) = match generation.groups.resolve_server(wanted)? {
-            Named::Configured(group) => {
-                let reports =
-                    self.set_statuses(process, &[(group, status)], keep, wait_for_cluster);
-                return reports.map(|mut it| it.remove(0));
-            }
-            _ if status != Status::Up => return Err(generation.groups.why_missing(wanted)),
+            Named::Configured(group) => return Err(format!("{} is configured", group.title())),
             Named::Removed(name) => (name, &[][..]),
             Named::Number(_) | Named::Unknown => {
                 (wanted.to_owned(), &generation.config.services[..])
@@ -340,8 +334,9 @@ impl GroupManager {
         }
     }
 
-    /// Works like [`GroupManager::set_status`] for several running groups at once, each with its
-    /// new status. Returns a report for each group.
+    /// Carries out `drain`, `disable` or `enable` for running groups, each with its new status, and
+    /// returns a report for each. With `keep`, an order outlasts its group's removal.
+    /// `wait_for_cluster` must wait briefly for the cluster to apply the orders.
     ///
     /// # Errors
     /// A `--keep` order cannot be saved. Then no group changes.

@@ -10,46 +10,15 @@ use super::groups::GroupManager;
 use super::orders::Report;
 use super::process::RunningProcess;
 use crate::control::Reply;
-use crate::control::command::{SeenOrders, WaitStart};
+use crate::control::chosen_groups::ChosenGroups;
+use crate::control::command::WaitStart;
 use crate::control::order::{OrderedGroup, StatusOrder};
 use crate::groups::{Group, Status, StickId};
-use crate::proxy::generation::Generation;
 use crate::util::event_log::EventKind;
 use crate::util::node_hosts::with_hosts;
 
 impl Supervisor {
-    pub(super) fn set_status(
-        &mut self,
-        group: &str,
-        status: Status,
-        keep: bool,
-    ) -> Result<Report, String> {
-        // A failed check with `rise = "manual"` takes its group out until an `enable`. Apply any
-        // such pending failure first, so that it cannot undo an `enable` given now.
-        self.follow_verdicts();
-        self.change_groups(|manager, process, wait_for_cluster| {
-            manager.set_status(process, (group, status, keep), wait_for_cluster)
-        })
-    }
-
-    /// Enables the group that has `stick_id`, or else the group that `wanted` names. Refuses if
-    /// the group has got a drain or disable order after those in `seen`.
-    pub(super) fn enable(
-        &mut self,
-        wanted: &str,
-        stick_id: Option<u32>,
-        seen: Option<SeenOrders>,
-    ) -> Result<Report, String> {
-        let Some(stick_id) = stick_id else {
-            return self.set_status(wanted, Status::Up, false);
-        };
-        let id = self
-            .awaited_group(&self.proxy.generation(), wanted, stick_id, seen)?
-            .id;
-        self.set_status(&id.to_string(), Status::Up, false)
-    }
-
-    /// Enables all groups for which `enable --host --wait` has waited, or none.
+    /// Enables all groups for which `enable --wait` has waited, or none.
     pub(super) fn enable_awaited(
         &mut self,
         awaited: &[(String, WaitStart)],
@@ -59,7 +28,14 @@ impl Supervisor {
         self.follow_verdicts();
         let generation = self.proxy.generation();
         let groups = awaited.iter().map(|(name, begun)| {
-            let group = self.awaited_group(&generation, name, begun.stick_id, begun.orders)?;
+            let group = generation.groups.by_stick_id(StickId(begun.stick_id));
+            let group = group.ok_or_else(|| format!("group {name} is not configured any more"))?;
+            if self
+                .statistics
+                .has_later_order(&generation, group, begun.orders)
+            {
+                return Err(format!("group {name} has got a later order"));
+            }
             Ok((group, Status::Up))
         });
         match groups.collect::<Result<Vec<_>, String>>() {
@@ -68,23 +44,10 @@ impl Supervisor {
         }
     }
 
-    fn awaited_group<'g>(
-        &self,
-        generation: &'g Generation,
-        name: &str,
-        stick_id: u32,
-        seen: Option<SeenOrders>,
-    ) -> Result<&'g Group, String> {
-        let group = generation.groups.by_stick_id(StickId(stick_id));
-        let group = group.ok_or_else(|| format!("group {name} is not configured any more"))?;
-        if seen.is_some_and(|it| self.statistics.has_later_order(generation, group, it)) {
-            return Err(format!("group {name} has got a later order"));
-        }
-        Ok(group)
-    }
-
     /// Gives all groups of `order` their status, or none of them.
     pub(super) fn set_statuses(&mut self, order: &StatusOrder, reply: Reply) {
+        // A failed check with `rise = "manual"` takes its group out until an `enable`. Apply any
+        // such pending failure first, so that it cannot undo an `enable` given now.
         self.follow_verdicts();
         let generation = self.proxy.generation();
         let groups = &generation.groups;
@@ -98,6 +61,12 @@ impl Supervisor {
             Ok(chosen) => chosen,
             // There is nothing to drain, but there may be connections to wait for.
             Err(_) if order.waits && has_removed() => Vec::new(),
+            Err(_)
+                if let (ChosenGroups::Group(wanted), Status::Up) =
+                    (&order.groups, order.status) =>
+            {
+                return self.enable_removed(wanted, &order.to_string(), reply);
+            }
             Err(error) => return reply.failed(error, Vec::new()),
         };
         chosen.sort_by_cached_key(|it| it.settings.handle());
@@ -125,17 +94,43 @@ impl Supervisor {
         let reports = self.change_groups(|manager, process, wait_for_cluster| {
             manager.set_statuses(process, groups, keep, wait_for_cluster)
         });
-        let reports = match reports {
-            Ok(reports) => reports,
-            Err(error) => return reply.failed(error, Vec::new()),
-        };
+        let handles = groups
+            .iter()
+            .map(|(it, _)| (it.settings.handle(), Some(it.stick_id)));
+        match reports {
+            Ok(reports) => self.reply_with_reports(handles.zip(reports), command, reply),
+            Err(error) => reply.failed(error, Vec::new()),
+        }
+    }
+
+    /// Ends the order that a removed group has left.
+    fn enable_removed(&mut self, wanted: &str, command: &str, reply: Reply) {
+        let report = self.change_groups(|manager, process, wait_for_cluster| {
+            manager.enable_removed(process, wanted, wait_for_cluster)
+        });
+        match report {
+            Ok(report) => {
+                self.reply_with_reports([((wanted.to_owned(), None), report)], command, reply)
+            }
+            Err(error) => reply.failed(error, Vec::new()),
+        }
+    }
+
+    /// Records an event for each group, and replies. Each report comes with its group's handle and
+    /// stick id.
+    fn reply_with_reports(
+        &self,
+        reports: impl IntoIterator<Item = ((String, Option<StickId>), Report)>,
+        command: &str,
+        reply: Reply,
+    ) {
         let mut results = Vec::new();
-        for ((group, _), Report { text, lines }) in groups.iter().zip(reports) {
+        for ((handle, stick_id), Report { text, lines }) in reports {
             let event = format!("{command}: {text}");
             self.event_log.note(EventKind::Operator, false, event);
             results.push(OrderedGroup {
-                handle: group.settings.handle(),
-                stick_id: group.stick_id.0,
+                handle,
+                stick_id: stick_id.map(|it| it.0),
                 text: with_hosts(text),
                 lines: lines.into_iter().map(with_hosts).collect(),
             });

@@ -226,7 +226,7 @@ fn a_later_order_ends_a_wait_that_learns_of_it_only_after_a_restart() {
 fn an_order_just_before_the_group_is_enabled_stays() {
     let scene = Drained::with_check(SLOW_TO_FALL);
     let answer = run_through_relay(scene.proxy.state(), "enable 0 --wait", |request| {
-        if request.contains(r#"{"enable":"#) {
+        if request.contains(r#"{"enable_awaited":"#) {
             scene.run("disable 0", 0, &[]);
         }
     });
@@ -316,7 +316,7 @@ fn it_goes_on_across_an_upgrade_and_ends_if_the_group_is_removed() {
 #[test]
 fn a_reload_that_renumbers_the_groups_does_not_redirect_the_order() {
     // The reload comes while the command waits, or between its last question and its order.
-    for request_after_reload in [r#""begun":{"#, r#"{"enable":"#] {
+    for request_after_reload in [r#""begun":{"#, r#"{"enable_awaited":"#] {
         let mut scene = Drained::with(|block, settings| {
             let settings = settings.check(0, &http(SLOW_TO_FALL));
             settings.group(1, block.backend(1))

@@ -209,7 +209,12 @@ fn a_command_that_gave_up_on_a_paused_process_undoes_no_later_command() {
         let group = group.to_string();
         let group = &support::named_service::arguments(&[verb, &group])[1];
         let stream = connect(&proxy);
-        let line = format!("{{\"command\":{{\"{verb}\":{{\"group\":\"{group}\"}}}}}}\n");
+        let status = if verb == "enable" { "Up" } else { "Disabled" };
+        let request = serde_json::json!({ "command": { "set_status": {
+            "groups": { "group": group }, "status": status,
+            "keep": false, "unless_last": false, "waits": false,
+        }}});
+        let line = format!("{request}\n");
         (&stream).write_all(line.as_bytes()).unwrap();
         stream
     };

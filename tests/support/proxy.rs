@@ -337,7 +337,12 @@ fn without_warnings(text: &str, part: &str) -> String {
 
 /// Runs the binary with these arguments and the files of a state.
 pub fn subcommand(state: &ProxyFiles, arguments: &[&str]) -> CommandOutput {
-    let mut command = Command::new(binary());
+    subcommand_of(binary(), state, arguments)
+}
+
+/// Works like [`subcommand`] with another program than the one under test.
+pub fn subcommand_of(program: &Path, state: &ProxyFiles, arguments: &[&str]) -> CommandOutput {
+    let mut command = Command::new(program);
     command
         .args(named_service::arguments(arguments))
         .stdin(Stdio::null());

@@ -35,7 +35,11 @@ fn a_standalone_node_keeps_its_plain_orders_in_both_directions() {
     restart_with(&mut cluster, &released_program());
     cluster.wait_status(&[1], 0, "Draining");
 
-    expect(&cluster.node(1).subcommand(&["disable", "1"]), 0, &[]);
+    expect(
+        &cluster.node(1).installed_subcommand(&["disable", "1"]),
+        0,
+        &[],
+    );
     cluster.node_mut(1).install(binary());
     cluster.node_mut(1).upgrade();
     restart_with(&mut cluster, binary());

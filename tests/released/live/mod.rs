@@ -2,6 +2,7 @@
 //!
 //! `TESTS_RELEASED` is the path of its program; `.ci/released` builds each release and runs these tests.
 
+mod commands; // this version's commands reach a running release
 mod going_back; // from this version to the release
 mod messages; // records what the release sends
 mod refused; // for releases that are too old
@@ -100,7 +101,9 @@ fn upgrade_under_load(config: ClusterConfig, nodes: &[usize], [from, to]: [&Path
     load.timeout = Duration::from_secs(20);
     cluster.start_clients(load);
     cluster.wait_rounds(0);
-    let drain = cluster.node(1).subcommand(&["drain", &DRAINED.to_string()]);
+    let drain = cluster
+        .node(1)
+        .installed_subcommand(&["drain", &DRAINED.to_string()]);
     assert_eq!(drain.code, 0, "{}", drain.text);
 
     let mut new_keys = 2_000..;

@@ -115,7 +115,7 @@ impl Scene {
     }
 
     fn order(&self, node: usize, words: &[&str]) {
-        let answer = self.cluster.node(node).subcommand(words);
+        let answer = self.cluster.node(node).installed_subcommand(words);
         assert_eq!(answer.code, 0, "{words:?}: {}", answer.text);
     }
 

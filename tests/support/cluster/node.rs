@@ -12,7 +12,7 @@ use super::config::ClusterConfig;
 use super::network::Network;
 use crate::Proxy;
 use crate::host::{Host, WITH_ITS_PARENT};
-use crate::proxy::{CommandOutput, ProxyFiles, binary, subcommand};
+use crate::proxy::{CommandOutput, ProxyFiles, binary, subcommand_of};
 
 /// One node.
 #[derive(Debug)]
@@ -165,11 +165,20 @@ impl Node {
 
     /// Runs a subcommand on its host.
     pub fn subcommand(&self, arguments: &[&str]) -> CommandOutput {
-        let state = self.state.clone();
+        self.run(binary(), arguments)
+    }
+
+    /// Runs a subcommand of the program that is installed on its host.
+    pub fn installed_subcommand(&self, arguments: &[&str]) -> CommandOutput {
+        self.run(&self.program, arguments)
+    }
+
+    fn run(&self, program: &Path, arguments: &[&str]) -> CommandOutput {
+        let (program, state) = (program.to_owned(), self.state.clone());
         let arguments: Vec<String> = arguments.iter().map(|word| (*word).to_owned()).collect();
         self.host().run(move || {
             let words: Vec<&str> = arguments.iter().map(String::as_str).collect();
-            subcommand(&state, &words)
+            subcommand_of(&program, &state, &words)
         })
     }
 
