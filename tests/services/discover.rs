@@ -313,6 +313,31 @@ fn an_outage_is_told_from_an_empty_name_after_a_restart() {
     expect_outage_is_told_from_an_empty_name(Manner::Whole, true);
 }
 
+#[test]
+#[ignore = "takes long, needs root"]
+fn an_alias_loses_its_servers_if_it_is_deleted_or_leads_to_no_address() {
+    on_a_host(|_| {
+        let names = NameServer::start();
+        let server = [Ipv4Addr::new(127, 0, 0, 2)];
+        let mut file = "expiration = 60\n".to_owned();
+        for (port, label) in (5280..).zip(["deleted", "empty", "kept"]) {
+            names.set(label, &server, Manner::Alias);
+            file +=
+                &format!("services.{label} = {{ ports = {port}, discover = '{label}.test.' }}\n");
+        }
+        names.set("cloud", &server, Manner::Whole);
+        let scene = Scene::start(&file);
+        eventually("all are found", || count(&scene, "Up") == 3);
+        names.set("deleted", &server[..0], Manner::Whole);
+        names.set("empty", &server[..0], Manner::Alias);
+        // The server does not run. An address that has left DNS stays out once a probe has failed.
+        eventually("two groups are out", || count(&scene, "Up") == 1);
+        let groups = scene.list("groups");
+        let up = groups.iter().filter(|it| it["status"] == "Up");
+        assert_eq!(Vec::from_iter(up.map(|it| &it["service"])), ["kept"]);
+    });
+}
+
 /// The search domain `office.test` comes first, and begins to refuse queries. The C library then gives up the
 /// search, and reports that neither name exists.
 #[test]

@@ -1,5 +1,6 @@
 //! The name server of the calling thread's host. It has the zone `test`, and does not answer for
-//! unknown names in that zone. No name exists outside the zone.
+//! unknown names in that zone. No name exists outside the zone, except the aliases' target once the
+//! label `cloud` is set.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, UdpSocket};
@@ -123,7 +124,9 @@ impl NameServer {
 }
 
 fn answer(query: &[u8], names: &mut HashMap<String, Name>, rng: &mut Rng) -> Option<Vec<u8>> {
-    if !query[..query.len() - 4].ends_with(b"\x04test\0") {
+    let asked = &query[HEADER..query.len() - 4];
+    let is_alias_target = asked == ALIAS_TARGET && names.contains_key("cloud");
+    if !asked.ends_with(b"\x04test\0") && !is_alias_target {
         return Some([&query[..2], &NO_SUCH_NAME, &query[4..]].concat());
     }
     let label_at = |at: usize| str::from_utf8(&query[at + 1..][..query[at].into()]).ok();

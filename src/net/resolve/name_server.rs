@@ -43,17 +43,34 @@ pub(super) fn has_address(host: &str, found_as: Option<&str>, family: i32) -> io
     Ok(false)
 }
 
+/// Returns whether `found_as` is `host` itself, with or without a search domain. Otherwise `host` is
+/// an alias of `found_as`.
+pub(super) fn is_spelling_of(host: &str, found_as: &str) -> bool {
+    let spellings = spellings(host, &search_domains());
+    spellings.iter().any(|it| is_same_name(it, found_as))
+}
+
 /// Returns the spelling of `host` under which it was last found, or else all its spellings and
 /// `found_as`. An alias's target is not enough: its name servers may answer while the alias's fail.
 fn names_to_ask(host: &str, found_as: Option<&str>, search_domains: &[String]) -> Vec<String> {
-    let domains = search_domains.iter().filter(|_| !host.ends_with('.'));
-    let mut names = Vec::from_iter(domains.map(|it| format!("{host}.{}", it.trim_matches('.'))));
-    names.push(host.to_owned());
-    let is_found = |it: &&String| found_as.is_some_and(|name| it.eq_ignore_ascii_case(name));
+    let mut names = spellings(host, search_domains);
+    let is_found = |it: &&String| found_as.is_some_and(|name| is_same_name(it, name));
     let found = names.iter().find(is_found).cloned();
     // The C library shows only six search domains, so `found_as` may be in a later one.
     names.extend(found_as.map(str::to_owned));
     found.map_or(names, |it| vec![it])
+}
+
+/// Returns the names under which the resolver searches for `host`.
+fn spellings(host: &str, search_domains: &[String]) -> Vec<String> {
+    let domains = search_domains.iter().filter(|_| !host.ends_with('.'));
+    let in_domains = domains.map(|it| format!("{host}.{}", it.trim_matches('.')));
+    in_domains.chain([host.to_owned()]).collect()
+}
+
+fn is_same_name(one: &str, other: &str) -> bool {
+    let [one, other] = [one, other].map(|it| it.trim_end_matches('.'));
+    one.eq_ignore_ascii_case(other)
 }
 
 fn search_domains() -> Vec<String> {
@@ -88,11 +105,19 @@ mod tests {
             ("db", Some("db"), "db"),
             ("db", None, "db.one.test db.two db"),
             ("db", Some("db.seven"), "db.one.test db.two db db.seven"),
+            ("db.test.", Some("db.test"), "db.test."),
             ("db.test.", Some("cloud.test"), "db.test. cloud.test"),
         ] {
             let names = names_to_ask(host, found_as, &domains);
             assert_eq!(names.join(" "), expected, "{found_as:?}");
         }
+    }
+
+    #[test]
+    fn the_target_of_an_alias_is_no_spelling_of_the_alias() {
+        assert!(is_spelling_of("db.test.", "DB.test"));
+        assert!(!is_spelling_of("db.test.", "cloud.test"));
+        assert!(!is_spelling_of("db.test.", "db.test.cloud.test"));
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Looks up host names with the system's resolver (`getaddrinfo`).
 //!
-//! For an alias, or after a restart, a failing search domain hides that a name was removed. Only
-//! six search domains are tested, so a seventh hides an outage.
+//! For an alias, or after a restart, a failing search domain can hide that a name was removed, or
+//! make it look removed. Only six search domains are tested, so a seventh hides an outage.
 
 use std::io::{self, ErrorKind};
 use std::net::IpAddr;
@@ -27,12 +27,17 @@ pub(super) fn look_up(name: &ResolvedName, before: &[IpAddr]) -> io::Result<Vec<
         let full_name = name.full_name.load_full();
         name_server::has_address(&name.host, full_name.as_deref().map(String::as_str), family)
     };
-    look_up_with(addresses, dns_has, before)
+    let was_found_as_itself = || {
+        let full_name = name.full_name.load_full();
+        full_name.is_some_and(|it| name_server::is_spelling_of(&name.host, &it))
+    };
+    look_up_with(addresses, dns_has, was_found_as_itself, before)
 }
 
 fn look_up_with(
     mut addresses: impl FnMut() -> io::Result<Vec<IpAddr>>,
     dns_has: impl Fn(i32) -> io::Result<bool>,
+    was_found_as_itself: impl Fn() -> bool,
     before: &[IpAddr],
 ) -> io::Result<Vec<IpAddr>> {
     let mut found = addresses()?;
@@ -45,7 +50,8 @@ fn look_up_with(
                 Ok(true) => {
                     found.extend(addresses()?.into_iter().filter(has_family));
                     // The C library reports "no such name" if an earlier search domain does not answer.
-                    if found.is_empty() {
+                    // For an alias, DNS may have only its CNAME record, or only its former target.
+                    if found.is_empty() && was_found_as_itself() {
                         let why = "DNS has the name, but the system's resolver does not find it";
                         return Err(io::Error::other(why));
                     }
@@ -89,7 +95,7 @@ mod tests {
             let mut answers = [new, second_answer].into_iter();
             let addresses = || Ok(ips(answers.next().unwrap()));
             let dns_has = |_| dns_has_ipv6.ok_or(ErrorKind::TimedOut.into());
-            let found = look_up_with(addresses, dns_has, &ips("10.0.0.1 fd00::1"));
+            let found = look_up_with(addresses, dns_has, || true, &ips("10.0.0.1 fd00::1"));
             assert_eq!(found.unwrap(), ips(expected), "{case}");
         }
     }
@@ -104,8 +110,21 @@ mod tests {
         ] {
             let mut answers = [&[][..], second_answer].into_iter();
             let addresses = || Ok(answers.next().unwrap().to_vec());
-            let found = look_up_with(addresses, |_| Ok(dns_has), &before);
+            let found = look_up_with(addresses, |_| Ok(dns_has), || true, &before);
             assert_eq!(found.map_err(|it| it.kind()), expected);
+        }
+    }
+
+    #[test]
+    fn an_alias_that_is_not_found_keeps_its_addresses_only_if_dns_fails() {
+        let before = [IpAddr::from([10, 0, 0, 1])];
+        for (dns_has, expected) in [
+            (Some(true), ErrorKind::NotFound),
+            (None, ErrorKind::TimedOut),
+        ] {
+            let dns_has = |_| dns_has.ok_or(ErrorKind::TimedOut.into());
+            let found = look_up_with(|| Ok(Vec::new()), dns_has, || false, &before);
+            assert_eq!(found.unwrap_err().kind(), expected);
         }
     }
 }
