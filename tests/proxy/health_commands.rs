@@ -100,6 +100,16 @@ fn the_program_gets_its_target_and_nothing_of_the_process() {
 }
 
 #[test]
+fn a_failure_shows_the_address_of_the_server_but_no_password() {
+    let fleet = Fleet::on_ports(1, &[5280]);
+    let check = "command = ['/bin/sh', '-c', 'echo $0 $1; exit 1', \
+                 '--host=${TARGET_HOST}', '--password=/sesame']";
+    let proxy = Proxy::start(&fleet.settings.clone().check(0, check));
+    let host = fleet.block.backend(0);
+    wait_check_error(&proxy, &format!("\"--host={host} --password=*******\""));
+}
+
+#[test]
 fn a_failure_shows_the_exit_code_and_the_start_of_the_output() {
     for (script, error) in [
         (

@@ -65,10 +65,9 @@ impl CommandProbe {
     /// time until `deadline`, used in error messages.
     pub fn run(&self, endpoint: &Endpoint, deadline: Deadline, timeout: Duration) -> Outcome {
         let variables = self.variables_for(endpoint);
-        let arguments = self.arguments_with(&variables);
         let started = io::pipe().and_then(|(output, writer)| {
             rustix::io::ioctl_fionbio(&output, true)?;
-            let command = self.command_with(&arguments, variables, writer)?;
+            let command = self.command_with(&variables, writer)?;
             Ok((children::start(|| spawn_without_rights(command))?, output))
         });
         let (child, output) = match started {
@@ -98,7 +97,11 @@ impl CommandProbe {
         };
         let why = match output.trim_ascii() {
             [] => what,
-            output => format!("{what}: {}", quoted_output(output, &arguments)),
+            output => {
+                let expand = |text: &str| expanded(text, &variables);
+                let quoted = quoted_output(output, &self.command.arguments, expand);
+                format!("{what}: {quoted}")
+            }
         };
         // Interpreters have no common exit code for a missing script, so look for the script.
         if code.is_some_and(|it| NOT_STARTED.contains(&it) || self.command.check_script().is_err())
@@ -138,36 +141,33 @@ impl CommandProbe {
         ]
     }
 
-    /// Returns the program's arguments, with `${TARGET_HOST}` and the like replaced by their values.
-    fn arguments_with(&self, variables: &Variables) -> Vec<String> {
-        let expanded = |argument: &String| {
-            variables
-                .iter()
-                .fold(argument.clone(), |text, (name, value)| {
-                    text.replace(&format!("${{{name}}}"), value)
-                })
-        };
-        self.command.arguments.iter().map(expanded).collect()
-    }
-
     fn command_with(
         &self,
-        arguments: &[String],
-        variables: Variables,
+        variables: &Variables,
         output: PipeWriter,
     ) -> io::Result<Command> {
+        let arguments = self.command.arguments.iter();
+        let arguments = arguments.map(|it| expanded(it, variables));
         let mut command = Command::new(&self.command.program);
         command.args(arguments).current_dir("/").process_group(0);
         command
             .env_clear()
             .env("PATH", CheckCommand::PATH)
-            .envs(variables);
+            .envs(variables.clone());
         command
             .stdin(Stdio::null())
             .stdout(output.try_clone()?)
             .stderr(output);
         Ok(command)
     }
+}
+
+/// Returns `text` with `${TARGET_HOST}` and the like replaced by their values.
+fn expanded(text: &str, variables: &Variables) -> String {
+    let replace = |text: String, (name, value): &(&str, String)| {
+        text.replace(&format!("${{{name}}}"), value)
+    };
+    variables.iter().fold(text.to_owned(), replace)
 }
 
 fn why_not_started(error: &io::Error) -> NotRun {

@@ -1,8 +1,9 @@
 //! Quotes a server's answer without the secrets of the request, and a program's output without those
 //! of its arguments. Error messages often repeat their input, which may contain a password or a token.
 
+use percent_encoding::percent_decode;
+
 use crate::config::{HttpCheck, MAX_SHOWN_BYTES, Step, quoted_bytes, url_login};
-use crate::util::bytes::hex_digit;
 
 /// The length from which a word of the request is masked. Shorter words, such as `PING` or `1`, also
 /// occur in answers that do not repeat the request.
@@ -24,15 +25,24 @@ pub(super) fn quoted_http_answer(body: &[u8], check: &HttpCheck) -> String {
 }
 
 /// Quotes the `output` of a program. Masks the value after each `=` in its `arguments`, and the
-/// password of a URL. Other arguments stay readable, because most of them explain the failure.
-pub(super) fn quoted_output(output: &[u8], arguments: &[String]) -> String {
+/// password of a URL. Other arguments stay readable, because most of them explain the failure. So
+/// does a value that begins with a placeholder, such as `${TARGET_HOST}`.
+///
+/// The `arguments` are given as configured, and `expand` replaces the placeholders in a text.
+pub(super) fn quoted_output(
+    output: &[u8],
+    arguments: &[String],
+    expand: impl Fn(&str) -> String,
+) -> String {
     let whole = arguments.iter().map(String::as_bytes);
     let texts = whole.clone().chain(whole.flat_map(long_words));
     let logins = arguments.iter().filter_map(|it| Some(&it[url_login(it)?]));
     let passwords = logins.map(|it| it.split_once(':').map_or(it, |(_, password)| password));
-    let passwords = passwords.filter(|it| it.len() >= MIN_SECRET_BYTES);
-    let values = texts.flat_map(assigned_values);
-    quoted_without(output, values.chain(passwords.map(str::as_bytes)))
+    let values = texts.flat_map(assigned_values).map(String::from_utf8_lossy);
+    let values = values.filter(|it| !it.starts_with("${TARGET_"));
+    let secrets = values.map(|it| expand(&it)).chain(passwords.map(&expand));
+    let secrets = Vec::from_iter(secrets.filter(|it| it.len() >= MIN_SECRET_BYTES));
+    quoted_without(output, secrets.iter().map(String::as_bytes))
 }
 
 /// Quotes the bytes that a check with `steps` has received. Masks the text of each `send`.
@@ -73,27 +83,13 @@ fn quoted_without<'a>(answer: &[u8], secrets: impl Iterator<Item = &'a [u8]>) ->
 
 /// Returns the length of `secret` at the start of `answer`, or `None` if it is not there. A server
 /// may repeat the secret with its `%XX` escapes decoded.
-fn repeated_length(answer: &[u8], mut secret: &[u8]) -> Option<usize> {
+fn repeated_length(answer: &[u8], secret: &[u8]) -> Option<usize> {
     if answer.starts_with(secret) {
         return Some(secret.len());
     }
-    let mut length = 0;
-    while let [first, rest @ ..] = secret {
-        let escaped = match secret {
-            [b'%', high, low, ..] => hex_digit(*high).zip(hex_digit(*low)),
-            _ => None,
-        };
-        let byte;
-        (byte, secret) = match escaped {
-            Some((high, low)) => (high << 4 | low, &rest[2..]),
-            None => (*first, rest),
-        };
-        if answer.get(length) != Some(&byte) {
-            return None;
-        }
-        length += 1;
-    }
-    Some(length)
+    percent_decode(secret).try_fold(0, |length, byte| {
+        (answer.get(length) == Some(&byte)).then_some(length + 1)
+    })
 }
 
 #[cfg(test)]
@@ -145,12 +141,42 @@ mod tests {
             ("27000@sesame", "sesame"),
             ("sesame=1", "sesame"),
         ] {
-            let quoted = quoted_output(b"error 1 for probe: sesame", &[argument.to_owned()]);
+            let arguments = [argument.to_owned()];
+            let quoted = quoted_output(b"error 1 for probe: sesame", &arguments, str::to_owned);
             assert_eq!(
                 quoted,
                 format!("\"error 1 for probe: {expected}\""),
                 "{argument}"
             );
+        }
+    }
+
+    #[test]
+    fn a_value_that_begins_with_a_placeholder_stays_readable() {
+        let expand = |text: &str| text.replace("${TARGET_HOST}", "db.test");
+        for (argument, expected) in [
+            ("--host=${TARGET_HOST}", "db.test:80 /sesame@db.test"),
+            ("--to=${TARGET_HOST}:80", "db.test:80 /sesame@db.test"),
+            ("--password=/sesame", "db.test:80 *******@db.test"),
+            ("--login=sesame@${TARGET_HOST}", "db.test:80 /**************"),
+            ("h=${TARGET_HOST} p=sesame", "db.test:80 /******@db.test"),
+        ] {
+            let output = b"db.test:80 /sesame@db.test";
+            let quoted = quoted_output(output, &[argument.to_owned()], expand);
+            assert_eq!(quoted, format!("\"{expected}\""), "{argument}");
+        }
+    }
+
+    #[test]
+    fn a_secret_is_found_as_sent_or_with_its_escapes_decoded() {
+        for (answer, expected) in [
+            ("a%2Fb%zz%4 ", Some(10)),
+            ("a/b%zz%4 ", Some(8)),
+            ("a/b%zz%", None),
+            ("a/c%zz%4", None),
+        ] {
+            let length = repeated_length(answer.as_bytes(), b"a%2Fb%zz%4");
+            assert_eq!(length, expected, "{answer}");
         }
     }
 
