@@ -1,4 +1,4 @@
-//! Records the past check results of a target. They are used only for statistics.
+//! Records the past check results of a target, and the durations of all checks.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -76,6 +76,17 @@ impl TargetHistory {
             self.recent.pop_front();
         }
         self.recent.push_back(PastCheck { result, took, at });
+    }
+
+    pub fn latest(&self) -> Option<CheckResult> {
+        self.recent.back().map(|it| it.result)
+    }
+
+    /// Returns whether the latest run has passed, and the run before it, if any, has not.
+    pub fn has_begun_to_pass(&self) -> bool {
+        let latest_two = self.recent.iter().rev().take(2);
+        let passes = latest_two.take_while(|it| it.result == CheckResult::Passed);
+        passes.count() == 1
     }
 }
 

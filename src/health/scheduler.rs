@@ -362,11 +362,11 @@ impl Scheduler {
         let writer = self.checks.write();
         batch(|| {
             let before = writer.checks().latest_result_of_group(key);
-            let changes = writer.checks().note(key, outcome, took, self.clock.now());
+            let change = writer.checks().note(key, outcome, took, self.clock.now());
             writer.checks().note_latest_run(key, outcome, began);
             let after = writer.checks().latest_result_of_group(key);
-            if !changes.is_empty() {
-                changes.iter().for_each(|it| self.report(it));
+            if let Some(change) = change {
+                self.report(&change);
             } else if let Some((group, has_failed)) = after.filter(|_| after != before) {
                 let result = if has_failed { "failed" } else { "passed" };
                 (self.on_change)(

@@ -360,8 +360,8 @@ impl Host {
         let (generation, mut checks) = (self.generation(), self.proxy.checks.read());
         for (group, key) in Vec::from_iter(checks.targets().map(|(group, _, it)| (group, it.key))) {
             let outcome = check(Server::of(generation.groups.get(group).unwrap()));
-            let changes = checks.note(key, &outcome, Duration::ZERO, self.proxy.now());
-            if !changes.is_empty() {
+            let change = checks.note(key, &outcome, Duration::ZERO, self.proxy.now());
+            if change.is_some() {
                 self.runtime.phase_changed();
             }
         }

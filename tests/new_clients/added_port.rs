@@ -1,4 +1,4 @@
-//! A port that is added before the servers have opened it takes no server out.
+//! A port that is added before the servers have opened it takes no server out. Other ports do.
 
 use crate::layouts::{PORT, SECOND, Site, greet, in_both_layouts};
 use crate::services::cluster::config;
@@ -6,6 +6,7 @@ use crate::support::eventually;
 
 in_both_layouts! {
     an_added_port_is_ignored_until_half_of_the_servers_have_opened_it,
+    all_ports_count_at_a_first_start,
 }
 
 const WARNING: &str = "health checks ignore port 5291";
@@ -45,11 +46,6 @@ fn an_added_port_is_ignored_until_half_of_the_servers_have_opened_it(mut site: S
     let _servers = [0, 1, 2].map(|it| site.server(it, &[PORT], greet));
     site.start(&file("5290"));
     let known = site.ask_all(0..3);
-    for node in nodes(&site) {
-        eventually("the first port passes", || {
-            site.page_of(node, "healthchecks")[0]["targets"][0]["passed"] != 0
-        });
-    }
     let both = config(site.peers, &file("5290, 5291"));
     site.cluster.reload(&both, &nodes(&site));
     let _first = site.server(0, &[SECOND], greet);
@@ -70,4 +66,13 @@ fn an_added_port_is_ignored_until_half_of_the_servers_have_opened_it(mut site: S
     eventually("the warning ends", || {
         !site.command("status").contains(WARNING)
     });
+}
+
+/// Only the last server is active. The two standbys listen on the first port alone.
+fn all_ports_count_at_a_first_start(mut site: Site) {
+    let _standbys = [0, 1].map(|it| site.server(it, &[PORT], greet));
+    let _active = site.server(2, &[PORT, SECOND], greet);
+    site.start(&file("5290, 5291"));
+    site.wait_statuses(&["Draining", "Draining", "Up"]);
+    assert!(!site.command("status").contains(WARNING));
 }

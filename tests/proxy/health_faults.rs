@@ -263,7 +263,7 @@ fn a_thousand_dead_targets_delay_no_other_check() {
 /// root can replace a directory by a file if it is not empty.
 fn block_state_file(proxy: &Proxy) -> std::path::PathBuf {
     let path = proxy.state().health_path();
-    // The proxy writes the file when a port first passes its check, which may be right now.
+    // The proxy writes the file just after its start, which may be right now.
     eventually("the directory is in the way", || {
         let _ = fs::remove_file(&path);
         fs::create_dir_all(path.join("in the way")).is_ok()

@@ -1,12 +1,12 @@
 //! Passes the health checks' state to the new process at an upgrade, including the counts of
 //! results in a row, the reasons and the statistics.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap};
 
 use serde::{Deserialize, Serialize};
 
 use super::falls::Watch;
-use super::{Check, Checks, ServicePort};
+use super::{Check, Checks, TestedPorts};
 use crate::groups::{FirstCheck, StickId};
 use crate::health::authority::Source;
 use crate::health::history::TargetHistory;
@@ -70,21 +70,17 @@ impl Checks {
     pub fn take_over(&mut self, handed: HandedChecks) {
         let checks = handed.checks.into_iter();
         let mut checks: HashMap<_, _> = checks.map(|it| ((it.stick_id, it.id), it)).collect();
-        let mut open = HashSet::new();
+        let mut tested = TestedPorts::default();
         for group in self.groups.values_mut() {
             for check in &mut group.checks {
                 if let Some(handed) = checks.remove(&(group.stick_id, check.id.0)) {
-                    check.take_over(handed, &mut open);
+                    check.take_over(handed, &mut tested);
                 }
             }
         }
-        // An edit of a check, or a new name of its service, closes no port.
-        let of_former_checks = checks.into_values().flat_map(|it| it.targets);
-        let of_former_checks = HashMap::<_, _>::from_iter(of_former_checks);
-        open.extend(self.ports_where(|_, target| {
-            let former = of_former_checks.get(&target.to_string());
-            former.is_some_and(|it| !it.is_unopened)
-        }));
+        for handed in checks.into_values() {
+            add_unmatched(handed.targets, &mut tested);
+        }
         for (name, times) in self.durations.by_protocol() {
             if let Some(before) = handed.durations.get(name) {
                 times.add(before.counts.iter().copied(), before.sum_us);
@@ -93,7 +89,7 @@ impl Checks {
         if handed.follows_votes {
             self.source = Source::Restored;
         }
-        self.find_unopened_ports(&open);
+        self.find_unopened_ports_at_start(&tested);
         self.update_all();
     }
 }
@@ -108,7 +104,7 @@ impl Check {
                 reason: target.reason.clone(),
                 history: target.history.clone(),
                 first: target.first,
-                is_unopened: all.unopened_port_of(target).is_some(),
+                is_unopened: all.is_unopened(target),
             };
             (target.target.to_string(), handed)
         });
@@ -122,8 +118,8 @@ impl Check {
         }
     }
 
-    /// Applies the handed state, and adds the ports that were open in the old process to `open`.
-    fn take_over(&mut self, mut handed: HandedCheck, open: &mut HashSet<ServicePort>) {
+    /// Applies the handed state, and adds the ports that were open in the old process to `tested`.
+    fn take_over(&mut self, mut handed: HandedCheck, tested: &mut TestedPorts) {
         (self.verdict, self.votes) = (handed.verdict, handed.votes);
         let has_passed = handed.targets.values().any(|it| it.history.passed > 0);
         self.watch = match handed.watch {
@@ -137,8 +133,21 @@ impl Check {
                 target.streak = Streak::restored(handed.state, handed.against, &self.definition);
                 (target.reason, target.history) = (handed.reason, handed.history);
                 target.first = handed.first;
-                open.extend(target.port.filter(|_| !handed.is_unopened));
+                if !handed.is_unopened {
+                    tested.add(target);
+                }
             }
+        }
+        add_unmatched(handed.targets, tested);
+    }
+}
+
+/// Records the addresses of handed `targets` that match no check of this process. Their ports stay
+/// open, although a check was edited or the targets have moved to another service.
+fn add_unmatched(targets: BTreeMap<String, HandedTarget>, tested: &mut TestedPorts) {
+    for (address, target) in targets {
+        if !target.is_unopened {
+            tested.add_address(address);
         }
     }
 }

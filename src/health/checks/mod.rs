@@ -21,10 +21,10 @@ mod reload; // builds the checks of a new configuration, keeping existing states
 mod shared; // the locks through which threads share the checks
 #[cfg(test)]
 mod tests;
-mod unopened; // ignores a port that the servers have not opened yet
+mod unopened; // ignores an added port that the servers have not opened yet
 mod verdicts; // takes the verdicts from the cluster's votes or from this node's results
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::net::IpAddr;
 use std::ops::Bound;
 use std::sync::Arc;
@@ -49,7 +49,7 @@ pub(crate) use latest_run::AwaitedChecks;
 use latest_run::LatestRun;
 pub(crate) use shared::{SharedChecks, Writer};
 pub(crate) use unopened::IgnoredPorts;
-use unopened::{ServicePort, UnopenedPort};
+use unopened::{ServicePort, TestedPorts};
 
 /// A callback that runs after a target or check has changed its state and the group's status has
 /// been updated. It also runs, at the debug level, when a group's latest runs begin or cease to fail.
@@ -73,8 +73,9 @@ impl TargetKey {
 pub(crate) struct Checks {
     groups: BTreeMap<GroupId, CheckedGroup>,
     positions: HashMap<TargetKey, Position>,
-    /// The checked ports that the servers have not opened yet.
-    unopened: HashMap<ServicePort, UnopenedPort>,
+    /// The added ports that the servers have not opened yet, each with its ignored targets, sorted by
+    /// group.
+    unopened: HashMap<ServicePort, Vec<Position>>,
     /// The number of the most recently assigned `TargetKey`.
     last_key: u64,
     /// The results from which the current verdicts were taken.
@@ -109,7 +110,7 @@ impl ClusterIds {
 }
 
 /// The group id and the indices by which a target is found in [`Checks::groups`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug)]
 struct Position {
     group: GroupId,
     check: usize,
@@ -125,6 +126,9 @@ struct CheckedGroup {
     handle: String,
     status: Arc<SharedStatus>,
     checks: Vec<Check>,
+    /// The added ports at which this server does not count towards the half that opens them. It has
+    /// been failing at an open port ever since they were added, or since the process started.
+    not_counted_at: HashSet<ServicePort>,
 }
 
 /// The state of one health check of one group.
@@ -217,26 +221,22 @@ pub(crate) enum SaveMode {
 }
 
 impl Checks {
-    /// Records the result of one run against a target. Returns the changes of targets' states. A
-    /// result for a target that a reload has removed is ignored.
+    /// Records the result of one run against a target. Returns the change if the target's state has
+    /// changed. A result for a target that a reload has removed is ignored.
     pub fn note(
         &mut self,
         key: TargetKey,
         outcome: &Outcome,
         took: Duration,
         now: Millis,
-    ) -> Vec<StateChange> {
-        let Some(&position) = self.positions.get(&key) else {
-            return Vec::new();
-        };
+    ) -> Option<StateChange> {
+        let position = *self.positions.get(&key)?;
         // Look for a fall before the result too, because a pass erases the evidence of the failure.
         self.watch_falls(position.group);
-        let mut changes = Vec::from_iter(self.count_result(position, outcome, took, now));
-        if *outcome == Outcome::Passed {
-            changes.extend(self.count_opening(position, now));
-        }
+        let change = self.count_result(position, outcome, took, now);
+        self.open_due_ports(position);
         self.watch_falls(position.group);
-        changes
+        change
     }
 
     fn at(&self, position: Position) -> &CheckedTarget {
@@ -355,20 +355,14 @@ impl Checks {
     }
 
     /// Returns the states of the checked targets, to be written to the state file. The next process
-    /// takes a saved target's port for open. So a target at an unopened port is saved only if it has
-    /// failures to remember, and no check ignores that port.
+    /// takes a saved target's port for open, so the targets of unopened ports are left out.
     pub fn saved(&self, mode: SaveMode) -> Vec<SavedState> {
         let mut saved = Vec::new();
         for group in self.groups.values() {
             for check in &group.checks {
-                for target in &check.targets {
+                for target in check.targets.iter().filter(|it| !self.is_unopened(it)) {
                     let Streak { state, against } = target.streak;
                     let run = if mode == SaveMode::Stop { against } else { 0 };
-                    let has_failed = state == CheckState::Failing || run > 0;
-                    let unopened = self.unopened_port_of(target);
-                    if unopened.is_some_and(|it| it.is_ignored_anywhere() || !has_failed) {
-                        continue;
-                    }
                     let line = |state| SavedState {
                         group: group.stick_id,
                         check: check.id,

@@ -1,7 +1,7 @@
 //! Builds the checks of a new configuration. Checks that the reload leaves unchanged keep their
 //! state. At the start of the process, the states are restored from the state file.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use crate::config::{HealthCheck, PlannedTarget, TargetAddr};
@@ -13,7 +13,7 @@ use crate::health::save::SavedState;
 use crate::health::streak::{CheckState, Streak};
 
 use super::{
-    Check, CheckedGroup, CheckedTarget, Checks, Position, ServicePort, TargetKey, Watch,
+    Check, CheckedGroup, CheckedTarget, Checks, Position, ServicePort, TargetKey, TestedPorts, Watch,
     times_in_a_row,
 };
 
@@ -33,6 +33,7 @@ impl Checks {
             groups.map(|group| (group.stick_id, group)).collect();
         for (&id, planned) in &plan.groups {
             let before = before.get(&planned.stick_id);
+            let not_counted_at = before.map_or_default(|group| group.not_counted_at.clone());
             let before = before.map_or(&[][..], |group| &group.checks);
             let checks = planned.checks.iter().map(|check| {
                 let previous = find_previous(check, before, &planned.checks);
@@ -48,11 +49,12 @@ impl Checks {
                 handle: planned.handle.clone(),
                 status: Arc::clone(&planned.status),
                 checks: checks.collect(),
+                not_counted_at,
             };
             next.groups.insert(id, group);
         }
         next.positions = next.all_positions();
-        next.find_unopened_ports(&self.open_ports_in(&next));
+        next.find_unopened_ports_at_reload(self);
         next.update_all();
         next
     }
@@ -168,7 +170,7 @@ impl Checks {
     /// Restores the targets' states from the state file, skipping checks that are no longer
     /// configured. Returns the number of failing targets.
     pub fn restore(&mut self, saved: &[SavedState]) -> usize {
-        let (mut failing, mut open, mut of_former_checks) = (0, HashSet::new(), HashSet::new());
+        let (mut failing, mut tested) = (0, TestedPorts::default());
         let groups = self.groups.values_mut();
         let mut groups: HashMap<StickId, &mut CheckedGroup> =
             groups.map(|group| (group.stick_id, group)).collect();
@@ -176,15 +178,16 @@ impl Checks {
             let group = groups.get_mut(&state.group);
             let mut checks = group.into_iter().flat_map(|group| &mut group.checks);
             let Some(check) = checks.find(|check| check.id == state.check) else {
-                of_former_checks.insert(&state.target);
+                tested.add_address(state.target.to_string());
                 continue;
             };
             let definition = &check.definition;
             let mut targets = check.targets.iter_mut();
             let Some(target) = targets.find(|target| target.target == state.target) else {
+                tested.add_address(state.target.to_string());
                 continue;
             };
-            open.extend(target.port);
+            tested.add(target);
             target.streak = Streak::restored(state.state, state.run, definition);
             if state.state == CheckState::Failing {
                 failing += 1;
@@ -197,8 +200,7 @@ impl Checks {
                 check.watch = Watch::PassedBeforeRestart;
             }
         }
-        open.extend(self.ports_where(|_, target| of_former_checks.contains(target)));
-        self.find_unopened_ports(&open);
+        self.find_unopened_ports_at_start(&tested);
         self.update_all();
         failing
     }

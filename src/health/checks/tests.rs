@@ -55,9 +55,7 @@ impl Running {
             false => Outcome::Failed(Failure::Refused),
         };
         let took = Duration::from_millis(1);
-        self.checks
-            .note(key, &outcome, took, Millis::default())
-            .pop()
+        self.checks.note(key, &outcome, took, Millis::default())
     }
 
     /// Records a series of results for every target of the group. In `results`, `+` is a pass and
@@ -122,7 +120,6 @@ fn a_group_is_out_while_any_target_is_failing() {
     let [one, other] = running.keys(1)[..] else {
         panic!("two ports, two targets")
     };
-    running.note_all(1, "+");
     running.note(one, false);
     assert_eq!(running.status(1), Status::Draining);
     running.note(other, false);
@@ -136,7 +133,6 @@ fn a_group_is_out_while_any_target_is_failing() {
 fn failures_of_different_targets_do_not_add_up() {
     let mut running = Running::start(&groups(&[(1, &check(1, "fall = 2\nrise = 1"))]));
     let keys = running.keys(1);
-    running.note_all(1, "+");
     for round in 0..10 {
         running.note(keys[round % 2], false);
         running.note(keys[(round + 1) % 2], true);
@@ -198,7 +194,7 @@ fn a_reload_keeps_the_streaks_of_unchanged_checks() {
     let kept = check(1, "fall = 3\nrise = 3");
     let mut running = Running::start(&groups(&[(1, &kept), (2, &check(2, "fall = 1"))]));
     let keys = running.keys(1);
-    running.note_all(1, "+--");
+    running.note_all(1, "--");
     running.note_all(2, "-");
     let more = format!("{kept}\n{}", check(1, "port = 7000"));
     running.reload(&groups(&[(1, &more), (3, "")]));
@@ -323,7 +319,7 @@ fn saved_states_are_restored_for_checks_that_still_exist() {
     let checks = check(1, "fall = 2\nrise = 2");
     let before = groups(&[(1, &checks), (2, &check(2, "fall = 1"))]);
     let mut running = Running::start(&before);
-    running.note_all(1, "+--+");
+    running.note_all(1, "--+");
     running.note_all(2, "-");
     let saved = running.checks.saved(SaveMode::Stop);
     let mut running = Running::start(&groups(&[(1, &checks), (2, &check(2, "fall = 4"))]));
@@ -355,7 +351,7 @@ fn saved_states_are_restored_for_checks_that_still_exist() {
 #[test]
 fn streaks_are_not_saved_while_checks_are_running() {
     let mut running = Running::start(&groups(&[(1, &check(1, "fall = 3"))]));
-    running.note_all(1, "+--");
+    running.note_all(1, "--");
     let runs = |mode| -> Vec<u32> {
         let saved = running.checks.saved(mode);
         saved.iter().map(|state| state.run).collect()
@@ -368,7 +364,6 @@ fn streaks_are_not_saved_while_checks_are_running() {
 fn the_reason_names_a_target_that_is_still_failing() {
     let mut running = Running::start(&groups(&[(1, &check(1, "fall = 1\nrise = 1"))]));
     let keys = running.keys(1);
-    running.note_all(1, "+");
     running.note(keys[0], false);
     running.note(keys[1], false);
     running.note(keys[0], true);
@@ -382,7 +377,6 @@ fn the_reason_names_a_target_that_is_still_failing() {
 fn a_saved_streak_never_changes_the_state_without_a_new_result() {
     let checks = check(1, "fall = 2\nrise = 2");
     let mut running = Running::start(&groups(&[(1, &checks)]));
-    running.note_all(1, "+");
     let mut saved = running.checks.saved(SaveMode::Stop);
     for state in &mut saved {
         state.run = u32::MAX;

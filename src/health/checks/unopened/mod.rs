@@ -1,20 +1,23 @@
-//! Keeps a port that the servers have not opened yet from taking them all out. A check tests such a
-//! port as usual, but *ignores* its failures if the check also tests a port that is open.
+//! Keeps a port that was added before the servers listen there from taking them all out. A check
+//! tests such a port as usual, but *ignores* its failures if the check also tests an open port.
 //!
-//! A port is *open*, for the whole service and for good, once it has passed on half of the servers that
-//! have another open port, and on at least one. Deciding for each server alone would keep a server in
-//! use that is broken on that port.
+//! A port is *added* only if the checks before a reload, upgrade or restart are known to have tested
+//! other ports of its service, and none of its targets. Every other port is *open*.
 //!
-//! The state file has no list of open ports: a port is open if the file has one of its targets. Each
-//! node of a cluster decides by its own results, and then votes as usual.
+//! An added port opens, for the whole service and for good, once its latest run has passed on half of
+//! the servers, and on at least one. Deciding for each server alone would keep a server in use that is
+//! broken on that port. A server is left out of this count while it has been failing at an open port
+//! ever since the port was added, or since the process started.
+//!
+//! The state file has no list of added ports: it lacks their targets. Each node of a cluster decides
+//! by its own results, and then votes as usual.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::time::Duration;
 
 use super::falls::LastRuns;
-use super::{CheckState, CheckedTarget, Checks, Position, StateChange, Streak, first_results};
-use crate::config::{FallAction, GroupId, PlannedTarget, Protocol, ServiceId, TargetAddr};
-use crate::groups::FirstCheck;
+use super::{CheckState, CheckedGroup, CheckedTarget, Checks, Position, Streak, first_results};
+use crate::config::{FallAction, PlannedTarget, Protocol, ServiceId};
 use crate::health::history::CheckResult;
 use crate::health::plan::PlannedCheck;
 use crate::health::probe::Outcome;
@@ -42,20 +45,35 @@ impl ServicePort {
     }
 }
 
-/// The progress of a port that is not open yet.
-#[derive(Debug, Default)]
-pub(super) struct UnopenedPort {
-    /// The port's targets, sorted by group.
-    targets: Vec<Position>,
-    /// The servers that have another open port, and on which this port has not passed yet.
-    awaited: HashSet<GroupId>,
-    /// The number of servers that have another open port, and on which this port has passed.
-    passed: usize,
+/// The open ports that the checks tested before a reload, upgrade or restart.
+#[derive(Default)]
+pub(super) struct TestedPorts {
+    services: HashSet<ServiceId>,
+    ports: HashSet<ServicePort>,
+    /// The tested addresses, as text. The protocol is `None` if it is unknown.
+    targets: HashSet<(Option<Protocol>, String)>,
 }
 
-impl UnopenedPort {
-    pub fn is_ignored_anywhere(&self) -> bool {
-        !self.awaited.is_empty()
+impl TestedPorts {
+    /// Records that `target` was tested, and with it its port and its service.
+    pub fn add(&mut self, target: &CheckedTarget) {
+        if let Some(port) = target.port {
+            self.services.insert(port.service);
+            self.ports.insert(port);
+            let address = target.target.to_string();
+            self.targets.insert((Some(port.protocol), address));
+        }
+    }
+
+    /// Records a saved or handed-over address that its check no longer tests, or whose check is gone.
+    /// The service and the protocol of such an address are unknown.
+    pub fn add_address(&mut self, address: String) {
+        self.targets.insert((None, address));
+    }
+
+    fn has(&self, port: ServicePort, target: &CheckedTarget) -> bool {
+        let was_tested_by = |it| self.targets.contains(&(it, target.target.to_string()));
+        self.ports.contains(&port) || was_tested_by(Some(port.protocol)) || was_tested_by(None)
     }
 }
 
@@ -70,144 +88,145 @@ pub(crate) struct IgnoredPorts {
 }
 
 impl Checks {
-    /// Returns the progress of the target's port, unless that port is open.
-    pub(super) fn unopened_port_of(&self, target: &CheckedTarget) -> Option<&UnopenedPort> {
-        self.unopened.get(&target.port?)
+    /// Returns whether the target's port was added, and has not opened yet.
+    pub(super) fn is_unopened(&self, target: &CheckedTarget) -> bool {
+        let port = target.port;
+        port.is_some_and(|it| self.unopened.contains_key(&it))
     }
 
-    /// Returns the ports that are open in `next`, the checks after a reload. A new service may be a
-    /// renamed one, so its ports are open if they lead to the target of an open port.
-    pub(super) fn open_ports_in(&self, next: &Checks) -> HashSet<ServicePort> {
-        let (mut open, mut targets, mut services) =
-            (HashSet::new(), HashSet::new(), HashSet::new());
-        for (.., target) in self.targets() {
-            services.extend(target.port.map(|it| it.service));
-            if let Some(port) = target.port.filter(|it| !self.unopened.contains_key(it)) {
-                open.insert(port);
-                targets.insert((port.protocol, &target.target));
-            }
-        }
-        open.extend(next.ports_where(|port, target| {
-            !services.contains(&port.service) && targets.contains(&(port.protocol, target))
-        }));
-        open
+    /// Iterates over the targets that can open a port or be ignored, each with its port.
+    fn port_targets(&self) -> impl Iterator<Item = (ServicePort, &CheckedTarget)> {
+        self.targets().filter_map(|(.., it)| Some((it.port?, it)))
     }
 
-    /// Returns the ports that have a target for which `is_wanted` is true.
-    pub(super) fn ports_where(
-        &self,
-        is_wanted: impl Fn(ServicePort, &TargetAddr) -> bool,
-    ) -> Vec<ServicePort> {
-        let port = |it: &CheckedTarget| it.port.filter(|&port| is_wanted(port, &it.target));
-        self.targets().filter_map(|(.., it)| port(it)).collect()
+    /// Finds the unopened ports of a new process. The caller updates the groups' statuses.
+    pub(super) fn find_unopened_ports_at_start(&mut self, tested: &TestedPorts) {
+        self.ignore_ports(&self.added_ports(tested), &HashSet::new());
+        // The next process must learn which ports were tested, even after a crash.
+        let has_ports = self.port_targets().next().is_some();
+        self.is_unsaved |= has_ports;
     }
 
-    /// Determines the ports that are not open and the targets that are ignored, from the ports that are
-    /// known to be `open` and from the targets' past results. The caller updates the groups' statuses.
-    pub(super) fn find_unopened_ports(&mut self, open: &HashSet<ServicePort>) {
-        let mut positions = Vec::from_iter(self.positions.values().copied());
-        positions.sort_unstable();
-        self.unopened.clear();
-        let mut with_open_port = BTreeSet::new();
-        for &position in &positions {
-            let target = self.at_mut(position);
-            target.is_ignored = false;
-            match target.port {
-                Some(port) if open.contains(&port) => {
-                    with_open_port.insert((position.group, position.check));
+    /// Finds the unopened ports after a reload that replaces the checks `before`. The caller updates
+    /// the groups' statuses.
+    pub(super) fn find_unopened_ports_at_reload(&mut self, before: &Checks) {
+        let services: HashSet<_> = self.port_targets().map(|(it, _)| it.service).collect();
+        let (mut tested, mut of_removed_services) = (TestedPorts::default(), HashSet::new());
+        for (port, target) in before.port_targets() {
+            if !before.is_unopened(target) {
+                tested.add(target);
+                if !services.contains(&port.service) {
+                    of_removed_services.insert(&target.target);
                 }
-                Some(port) => self
-                    .unopened
-                    .entry(port)
-                    .or_default()
-                    .targets
-                    .push(position),
-                None => {}
             }
         }
-        for (group, check) in with_open_port {
-            self.ignore_unopened_ports_of(group, check);
-        }
-        for &position in &positions {
-            self.open_if_due(position);
-        }
-        for position in positions {
-            self.at_mut(position).forget_ignored_failures();
-        }
-    }
-
-    /// Counts a pass of the target towards opening its port. If the port opens, its checks begin to
-    /// ignore their other ports. Returns the targets that thereby stop failing.
-    pub(super) fn count_opening(&mut self, position: Position, now: Millis) -> Vec<StateChange> {
-        let mut changes = Vec::new();
-        for position in self.open_if_due(position) {
-            if self.at_mut(position).forget_ignored_failures() {
-                let result = "is ignored until half of the servers have opened that port";
-                changes.extend(self.publish_state(position, result, now));
-            } else if let Some(group) = self.groups.get(&position.group) {
-                group.update_observations();
+        // A service that has a target of a removed service is that service under a new name.
+        for (port, target) in self.port_targets() {
+            if of_removed_services.contains(&target.target) {
+                tested.services.insert(port.service);
             }
         }
-        changes
+        let added_earlier: HashSet<_> = before.unopened.keys().copied().collect();
+        let added_now = &self.added_ports(&tested) - &added_earlier;
+        self.ignore_ports(&added_now, &added_earlier);
     }
 
-    /// Opens the port of the target at `position`, if the target's server has passed there and
-    /// completes the half. Returns the targets with past failures that begin or cease to be ignored.
-    fn open_if_due(&mut self, position: Position) -> Vec<Position> {
-        let Some(opened) = self.take_if_due(position) else {
-            return Vec::new();
-        };
-        self.is_unsaved = true;
-        let mut affected = Vec::new();
-        for position in opened.targets {
-            if std::mem::take(&mut self.at_mut(position).is_ignored) {
-                affected.push(position);
+    /// Returns the ports that were not tested, although other ports of their service were.
+    fn added_ports(&self, tested: &TestedPorts) -> HashSet<ServicePort> {
+        let mut added: HashSet<_> = self.port_targets().map(|(port, _)| port).collect();
+        added.retain(|port| tested.services.contains(&port.service));
+        for (port, target) in self.port_targets() {
+            if added.contains(&port) && tested.has(port, target) {
+                added.remove(&port);
+            }
+        }
+        added
+    }
+
+    /// Lets each check that has an open port ignore the added ports. An added port that no check
+    /// ignores is open from now on.
+    fn ignore_ports(
+        &mut self,
+        added_now: &HashSet<ServicePort>,
+        added_earlier: &HashSet<ServicePort>,
+    ) {
+        let is_added = |it: &ServicePort| added_now.contains(it) || added_earlier.contains(it);
+        for (&id, group) in &mut self.groups {
+            for (check_index, check) in group.checks.iter_mut().enumerate() {
+                let mut ports = check.targets.iter().filter_map(|it| it.port);
+                if ports.all(|it| is_added(&it)) {
+                    continue;
+                }
+                for (target_index, target) in check.targets.iter_mut().enumerate() {
+                    if let Some(port) = target.port.filter(is_added) {
+                        target.ignore();
+                        self.unopened.entry(port).or_default().push(Position {
+                            group: id,
+                            check: check_index,
+                            target: target_index,
+                        });
+                    }
+                }
+            }
+            if group.fails_at_open_port() {
+                group.not_counted_at.retain(is_added);
+                group.not_counted_at.extend(added_now);
             } else {
-                affected.extend(self.ignore_unopened_ports_of(position.group, position.check));
+                group.not_counted_at.clear();
             }
         }
-        affected.retain(|&it| !self.at(it).is_blameless());
-        affected
+        for port in Vec::from_iter(self.unopened.keys().copied()) {
+            self.open_if_due(port);
+        }
     }
 
-    fn take_if_due(&mut self, position: Position) -> Option<UnopenedPort> {
-        let (port, group) = (self.at(position).port?, position.group);
-        let targets = &self.unopened.get(&port)?.targets;
-        let from_group = targets[targets.partition_point(|it| it.group < group)..].iter();
-        // Ask all checks of the server: a port may accept connections long before it answers.
-        let mut of_group = from_group.take_while(|it| it.group == group);
-        if !of_group.all(|&it| self.at(it).history.passed > 0) {
-            return None;
+    /// Opens the ports for which the latest result of the target at `position` completes the half.
+    pub(super) fn open_due_ports(&mut self, position: Position) {
+        let Some(group) = self.groups.get_mut(&position.group) else {
+            return;
+        };
+        if !group.not_counted_at.is_empty() && !group.fails_at_open_port() {
+            for port in std::mem::take(&mut group.not_counted_at) {
+                self.open_if_due(port);
+            }
         }
-        let unopened = self.unopened.get_mut(&port)?;
-        unopened.passed += usize::from(unopened.awaited.remove(&group));
-        if unopened.passed < unopened.awaited.len() {
-            return None;
+        let target = self.at(position);
+        if let Some(port) = target.port
+            && target.is_ignored
+            && target.history.has_begun_to_pass()
+        {
+            self.open_if_due(port);
         }
-        self.unopened.remove(&port)
     }
 
-    /// Lets a check that has got its first open port ignore its other ports. Returns their targets.
-    fn ignore_unopened_ports_of(&mut self, group: GroupId, check: usize) -> Vec<Position> {
-        let checks = self.groups.get_mut(&group).map(|it| &mut it.checks);
-        let targets = checks.into_iter().flat_map(|it| &mut it[check].targets);
-        let ignored = targets.enumerate().filter_map(|(at, target)| {
-            self.unopened.get_mut(&target.port?)?.awaited.insert(group);
-            target.is_ignored = true;
-            Some(Position {
-                group,
-                check,
-                target: at,
-            })
-        });
-        ignored.collect()
+    fn open_if_due(&mut self, port: ServicePort) {
+        if !self.has_passed_on_half(port) {
+            return;
+        }
+        self.is_unsaved = true;
+        for position in self.unopened.remove(&port).unwrap_or_default() {
+            self.at_mut(position).is_ignored = false;
+            self.groups[&position.group].update_observations();
+        }
+    }
+
+    fn has_passed_on_half(&self, port: ServicePort) -> bool {
+        let Some(targets) = self.unopened.get(&port) else {
+            return false;
+        };
+        let servers = targets.chunk_by(|a, b| a.group == b.group);
+        let counted = servers.filter(|it| !self.groups[&it[0].group].not_counted_at.contains(&port));
+        let has_passed = |&it: &Position| self.at(it).history.latest() == Some(CheckResult::Passed);
+        // Ask all checks of a server: a port may accept connections long before it answers.
+        let passed = counted.clone().filter(|it| it.iter().all(has_passed));
+        passed.count() >= counted.count().div_ceil(2).max(1)
     }
 
     /// Returns the ports at which the latest run against some server has failed and was ignored.
     pub fn ignored_ports(&self) -> Vec<IgnoredPorts> {
         let mut found = BTreeMap::new();
         for (.., target) in self.targets().filter(|(.., it)| it.is_ignored) {
-            let latest = target.history.recent.back().map(|it| it.result);
+            let latest = target.history.latest();
             if let (Some(port), Some(CheckResult::Failed), Some(error)) =
                 (target.port, latest, &target.history.last_error)
             {
@@ -225,7 +244,25 @@ impl Checks {
     }
 }
 
+impl CheckedGroup {
+    fn fails_at_open_port(&self) -> bool {
+        let mut targets = self.checks.iter().flat_map(|it| &it.targets);
+        targets.any(|it| it.port.is_some() && it.streak.state == CheckState::Failing)
+    }
+}
+
 impl CheckedTarget {
+    /// Ignores the target's failures, including those that were counted before a reload. A check may
+    /// have counted them while it had `fall_action = "Up"`, or no open port.
+    fn ignore(&mut self) {
+        self.is_ignored = true;
+        self.streak = Streak::new(CheckState::Passing);
+        if self.failed.take().is_some() {
+            self.last_runs = LastRuns::default();
+        }
+        (self.unreachable_since, self.got_wrong_answer) = (None, false);
+    }
+
     /// Records a failure that must have no effect while the target is ignored. Returns whether the
     /// failure is the target's first result.
     pub(super) fn note_ignored(&mut self, outcome: &Outcome, took: Duration, now: Millis) -> bool {
@@ -233,27 +270,6 @@ impl CheckedTarget {
         self.last_runs = LastRuns::default();
         let first = first_results::after(self.first, outcome);
         std::mem::replace(&mut self.first, first) != first
-    }
-
-    /// Returns whether it makes no difference to the group that the target is ignored.
-    fn is_blameless(&self) -> bool {
-        self.first <= FirstCheck::Running
-            && self.failed.is_none()
-            && self.streak == Streak::new(CheckState::Passing)
-    }
-
-    /// If the target is ignored, forgets the failures that were counted before. Returns whether the
-    /// target thereby stops failing.
-    fn forget_ignored_failures(&mut self) -> bool {
-        if !self.is_ignored {
-            return false;
-        }
-        if self.failed.take().is_some() {
-            self.last_runs = LastRuns::default();
-        }
-        (self.unreachable_since, self.got_wrong_answer) = (None, false);
-        let before = std::mem::replace(&mut self.streak, Streak::new(CheckState::Passing));
-        before.state == CheckState::Failing
     }
 }
 

@@ -1,8 +1,8 @@
 //! Tests of ports that the servers have not opened yet, without threads.
 
 use super::*;
-use crate::config::valid;
-use crate::groups::Status;
+use crate::config::{GroupId, valid};
+use crate::groups::{FirstCheck, Status};
 use crate::health::checks::SaveMode;
 use crate::health::plan::Plan;
 use crate::health::probe::{Failure, NotRun};
@@ -44,17 +44,39 @@ impl Service {
     }
 
     fn restarted(&self, lines: &str) -> Service {
-        let mut next = Service::start("80, 81", lines);
-        next.checks.restore(&self.checks.saved(SaveMode::Stop));
-        next
+        self.restarted_with(plan("80, 81", lines))
     }
 
     fn upgraded(&mut self, lines: &str) -> Service {
+        self.upgraded_with(plan("80, 81", lines))
+    }
+
+    fn restarted_with(&self, plan: Plan) -> Service {
+        let mut checks = Checks::default().for_plan(&plan);
+        checks.restore(&self.checks.saved(SaveMode::Stop));
+        Service { checks, plan }
+    }
+
+    fn upgraded_with(&mut self, plan: Plan) -> Service {
         let message = serde_json::to_string(&self.checks.hand_over()).unwrap();
-        let mut next = Service::start("80, 81", lines);
-        next.checks
-            .take_over(serde_json::from_str(&message).unwrap());
-        next
+        let mut checks = Checks::default().for_plan(&plan);
+        checks.take_over(serde_json::from_str(&message).unwrap());
+        Service { checks, plan }
+    }
+
+    /// Returns the results of applying a new plan by a reload, by a restart and by an upgrade.
+    fn changed_to(&mut self, new_plan: impl Fn() -> Plan) -> [Service; 3] {
+        let plan = new_plan();
+        let checks = self.checks.for_plan(&plan);
+        [
+            Service { checks, plan },
+            self.restarted_with(new_plan()),
+            self.upgraded_with(new_plan()),
+        ]
+    }
+
+    fn ignores_a_port(&self) -> bool {
+        self.checks.targets().any(|(.., it)| it.is_ignored)
     }
 
     /// Records one result for each group at the servers' `port`: `+` passes, `-` fails, `h` fails only
@@ -119,12 +141,133 @@ fn nothing_is_ignored_without_an_open_port() {
 }
 
 #[test]
-fn a_process_without_saved_state_comes_to_the_same_result() {
+fn all_ports_count_at_a_first_start_and_afterwards() {
     let mut service = Service::start("80, 81", CHECK);
-    assert_eq!(service.run(81, "---"), "DDD");
-    assert_eq!(service.run(80, "+"), "UUU");
-    assert_eq!(service.run(81, "+--"), "UUU");
+    assert_eq!(service.run(80, "+++"), "UUU");
+    for mut next in service.changed_to(|| plan("80, 81", CHECK)) {
+        assert_eq!(next.run(81, "--+"), "DDU");
+    }
+    assert_eq!(service.run(81, "--+"), "DDU");
+}
+
+#[test]
+fn a_port_can_be_added_by_a_reload_a_restart_or_an_upgrade() {
+    for mut next in Service::start("80", CHECK).changed_to(|| plan("80, 81", CHECK)) {
+        assert_eq!(next.run(81, "--+"), "UUU");
+    }
+}
+
+#[test]
+fn a_start_saves_the_tested_ports_before_any_result() {
+    let service = Service::start("80", "").restarted(CHECK);
+    assert!(service.checks.is_unsaved);
+    assert_eq!(service.checks.saved(SaveMode::Running).len(), 6);
+}
+
+#[test]
+fn all_ports_count_for_the_first_check_of_a_service() {
+    for before in ["", "healthchecks = [{ port = 80 }]"] {
+        for mut next in Service::start("80", before).changed_to(|| plan("80, 81", CHECK)) {
+            next.run(80, "+++");
+            assert_eq!(next.run(81, "--+"), "DDU", "{before}");
+        }
+    }
+}
+
+#[test]
+fn all_ports_count_when_the_servers_are_replaced() {
+    let groups = (1..=3).map(|it| format!("groups.{it}.portmap = '192.0.2.10{it}'\n"));
+    let groups = String::from_iter(groups);
+    let text = format!("expiration = 9\nports = [80, 81]\n{groups}{CHECK}");
+    for mut next in Service::start("80, 81", CHECK).changed_to(|| Plan::from(&valid(&text))) {
+        next.run(80, "+++");
+        assert_eq!(next.run(81, "--+"), "DDU");
+    }
+}
+
+#[test]
+fn a_port_is_not_added_if_another_service_has_tested_its_targets() {
+    let two_services = |ports: &str, other_ports: &str| {
+        let other = format!("[services.other]\nports = [{other_ports}]\nservers = ['192.0.2.1']");
+        plan(ports, &format!("{CHECK}\n{other}\n{CHECK}"))
+    };
+    for (other_ports, is_ignored) in [("81, 90", false), ("90", true)] {
+        let plan = two_services("80", other_ports);
+        let checks = Checks::default().for_plan(&plan);
+        for next in (Service { checks, plan }).changed_to(|| two_services("80, 81", "90")) {
+            assert_eq!(next.ignores_a_port(), is_ignored, "{other_ports}");
+        }
+    }
+}
+
+#[test]
+fn only_the_latest_run_of_a_server_helps_to_open_a_port() {
+    let mut service = Service::with_added_port(CHECK);
+    service.run(81, "+--");
+    assert_eq!(service.run(81, "-+-"), "UUU");
     assert_eq!(service.run(81, "++-"), "UUD");
+}
+
+#[test]
+fn servers_that_have_been_failing_since_a_port_was_added_do_not_count() {
+    let mut service = Service::start("80", CHECK);
+    service.run(80, "+--");
+    for mut next in service.changed_to(|| plan("80, 81", CHECK)) {
+        next.reload("80, 81", CHECK);
+        assert_eq!(next.run(81, "-++"), "UDD");
+        assert!(next.ignores_a_port());
+        next.run(81, "+--");
+        assert!(!next.ignores_a_port());
+    }
+}
+
+#[test]
+fn a_server_that_has_worked_since_a_port_was_added_counts_while_it_is_down() {
+    for before in ["+++", "+--"] {
+        let mut service = Service::start("80", CHECK);
+        service.run(80, before);
+        service.reload("80, 81", CHECK);
+        service.run(80, "+++");
+        service.run(80, "+--");
+        service.reload("80, 81", CHECK);
+        service.run(81, "+--");
+        assert!(service.ignores_a_port(), "{before}");
+    }
+}
+
+#[test]
+fn a_port_opens_only_when_a_server_that_counts_has_passed() {
+    let mut service = Service::start("80", CHECK);
+    service.run(80, "---");
+    service.reload("80, 81", CHECK);
+    service.run(81, "+--");
+    assert!(service.ignores_a_port());
+    service.run(80, "+");
+    assert!(!service.ignores_a_port());
+}
+
+#[test]
+fn a_check_that_only_watched_forgets_its_failures_at_an_ignored_port() {
+    let checks = |action| {
+        let second = format!("{{ fall = 1, http_target = '/', fall_action = '{action}' }}");
+        format!("healthchecks = [{{ fall = 1 }}, {second}]")
+    };
+    let mut service = Service::with_added_port(&checks("Up"));
+    service.run(81, "---");
+    service.reload("80, 81", &checks("Disabled"));
+    assert_eq!(service.run(81, "---"), "UUU");
+}
+
+#[test]
+fn checks_with_their_own_ports_take_out_the_servers_that_lack_an_added_port() {
+    let mut service = Service::with_added_port(CHECK);
+    assert_eq!(service.run(81, "--+"), "UUU");
+    let own_ports = "healthchecks = [{ port = 80 }, { port = 81, fall = 1 }]";
+    service.reload("80, 81", own_ports);
+    assert_eq!(service.run(81, "--+"), "DDU");
+    assert_eq!(service.checks.ignored_ports(), []);
+    service.reload("80, 81", CHECK);
+    assert!(!service.ignores_a_port());
 }
 
 #[test]
@@ -157,20 +300,9 @@ fn an_edit_of_the_check_or_a_new_name_of_the_service_neither_opens_nor_closes_a_
         ] {
             let added = next.checks.targets().map(|(.., it)| it);
             let added = added.filter(|it| it.target.port() == Some(81));
-            let open = added.filter(|it| next.checks.unopened_port_of(it).is_none());
+            let open = added.filter(|it| !next.checks.is_unopened(it));
             assert_eq!(open.count(), after, "{before}");
         }
-    }
-}
-
-#[test]
-fn a_node_that_has_run_no_check_learns_no_open_port_from_a_restart_or_an_upgrade() {
-    let mut standby = Service::start("80, 81", CHECK);
-    standby.run(80, "???");
-    standby.run(81, "???");
-    for mut next in [standby.restarted(CHECK), standby.upgraded(CHECK)] {
-        next.run(80, "+++");
-        assert_eq!(next.run(81, "---"), "UUU");
     }
 }
 
@@ -208,10 +340,8 @@ fn a_check_with_its_own_port_opens_no_listening_port() {
 
 #[test]
 fn an_ignored_port_neither_causes_nor_prevents_a_hold() {
-    let mut service = Service::start("80, 81", "healthchecks = [{ fall = 1, rise = 'manual' }]");
-    service.run(81, "---");
-    assert_eq!(service.run(80, "+++"), "UUU");
-    service.run(81, "---");
+    let mut service = Service::with_added_port("healthchecks = [{ fall = 1, rise = 'manual' }]");
+    assert_eq!(service.run(81, "---"), "UUU");
     assert!(service.checks.falls().is_empty());
     service.run(80, "++-");
     assert_eq!(service.checks.falls().len(), 1);
