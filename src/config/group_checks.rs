@@ -173,13 +173,6 @@ fn unix_socket(table: &Table<'_>, checks: &[Table<'_>], group: &GroupSettings) {
 
 fn healthchecks(entry: &Entry<'_>, checks: &[Table<'_>], group: &GroupSettings) {
     for (check, table) in group.healthchecks.iter().zip(checks) {
-        if let Some(entry) = table
-            .get("timeout")
-            .filter(|_| check.timeout > check.interval)
-        {
-            let seconds = check.interval.as_secs_f64();
-            entry.reject_for(format!("at most the interval, {seconds} seconds"));
-        }
         if let Some(entry) = table.get("rise")
             && check.rises_manually()
             && check.fall_action == FallAction::Up

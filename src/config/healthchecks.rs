@@ -112,7 +112,8 @@ settings! {
             Choice(FallAction::WORDS), Toml(r#""Draining""#), r#""Disabled""#, Live;
         /// Time between two runs of the check.
         interval: Duration = seconds(10, DAY_MS), Toml("5"), "1", Live;
-        /// Time limit for one run of the check. It must not exceed `interval`.
+        /// Time limit for one run of the check. If a run takes longer than `interval`, the next
+        /// run begins when it has ended.
         timeout: Duration =
             seconds(1, DAY_MS), Unset("half of `interval`"), "0.5", Live,
             by timeout(table, interval);
@@ -163,6 +164,12 @@ settings! {
 }
 
 impl HealthCheck {
+    /// Returns the longest time between the starts of two runs against one target. A run that takes
+    /// longer than `interval` delays the next run.
+    pub fn longest_interval(&self) -> Duration {
+        self.interval.max(self.timeout)
+    }
+
     /// Creates the check that watches a discovered server after DNS has stopped listing it. The
     /// check tests every second whether `port` is reachable. Its `fall_action` is Up, so it does
     /// not change the group's status directly.

@@ -480,6 +480,9 @@ impl Scheduler {
             return;
         };
         let interval = definition.interval;
+        if queued.is_none() && definition.timeout > interval {
+            return; // the check's settings allow a run to take several intervals
+        }
         drop(checks);
         let late = queued.unwrap_or(interval);
         if late >= interval / LATE_PART

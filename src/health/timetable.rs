@@ -30,8 +30,7 @@ struct Timing {
     /// the running check ends.
     is_hurried: bool,
     /// Whether the next check became due while a check was running. The overdue check follows when
-    /// the running check ends. If `timeout` is as long as `interval`, this happens at every
-    /// timeout.
+    /// the running check ends. If `timeout` is at least `interval`, this happens at every timeout.
     is_overdue: bool,
 }
 

@@ -119,7 +119,7 @@ impl HealthView {
     }
 
     /// Returns a message for each check whose state on this node has differed from the cluster's
-    /// agreed state for longer than `(fall + rise) × interval`. A check is left out if its
+    /// agreed state for longer than `fall + rise` runs can take. A check is left out if its
     /// `fall_action` is `"Up"`, or if no other live node reports the agreed state. The list is
     /// empty on a standalone node.
     pub fn disagreements(&self) -> Vec<String> {
@@ -343,7 +343,8 @@ fn longest_lag(check: &HealthCheck) -> Duration {
     // Allow two intervals for each failure if a run can take the whole interval, because the
     // scheduler may then skip the next run.
     let intervals_per_failure = if check.timeout < check.interval { 1 } else { 2 };
-    check.interval * (check.fall * intervals_per_failure + check.successes_needed()) + REPORT_LAG
+    let intervals = check.fall * intervals_per_failure + check.successes_needed();
+    check.longest_interval() * intervals + REPORT_LAG
 }
 
 #[cfg(test)]
@@ -441,7 +442,7 @@ mod tests {
 
     #[test]
     fn nodes_may_disagree_until_a_check_has_fallen_and_risen() {
-        for (timeout, expected) in [(2, 42), (5, 57)] {
+        for (timeout, expected) in [(2, 42), (5, 57), (10, 112)] {
             let check = HealthCheck {
                 interval: Duration::from_secs(5),
                 ..crate::health::test_support::tcp_check(Duration::from_secs(timeout))

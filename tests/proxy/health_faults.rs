@@ -49,6 +49,26 @@ fn a_server_that_accepts_and_never_answers_falls() {
 }
 
 #[test]
+fn a_run_that_takes_several_intervals_passes_and_only_delays_the_next_run() {
+    const DELAY: Duration = Duration::from_millis(500);
+    let fleet = Fleet::on_ports(1, &[PORT]);
+    let ward = HealthServer::start(fleet.block.backend(0));
+    ward.set_delay(DELAY);
+    let check = http("interval = 0.1\ntimeout = 30\nfall = 1");
+    let proxy = Proxy::start(&fleet.settings.clone().check(0, &check));
+    ward.wait_asked(3);
+    for pair in ward.asked().windows(2) {
+        assert!(pair[1] - pair[0] >= DELAY, "two runs at once");
+    }
+    assert!(changes(&proxy, 0).is_empty());
+    // A skipped run would be logged as late by one interval, while the slow run is still pending.
+    let log = proxy.log.text();
+    assert!(!log.contains("is 0.10 s late: 1 checks"), "{log}");
+    ward.set_well(false);
+    wait_change(&proxy, 0, 0, "Up -> Draining");
+}
+
+#[test]
 fn a_server_that_answers_one_byte_a_second_falls() {
     let (_proxy, line) = fall_of(QUICK, |conn| {
         for byte in b"HTTP/1.1 200 OK\r\n\r\n" {

@@ -9,6 +9,7 @@
 //! first makes sure that the failure is not caused by its own network.
 
 use std::collections::HashSet;
+use std::time::Duration;
 
 use super::{Check, CheckState, CheckedTarget, Checks};
 use crate::config::{GroupId, HealthCheck};
@@ -59,6 +60,8 @@ pub(super) struct LastRuns {
     passing_since: Option<Millis>,
     /// When the last run began, if that run failed.
     failed_at: Millis,
+    /// How long the last run took, if that run failed.
+    failed_after: Duration,
     /// Whether the last run failed in a way that would have failed a client's connect too.
     is_dead: bool,
     /// Why this host could not start the last run, if it could not.
@@ -81,6 +84,7 @@ impl CheckedTarget {
 
                 *last = LastRuns {
                     failed_at: started,
+                    failed_after: now.since(started),
                     is_dead: (is_closed && is_for_clients)
                         || self.probe.last_reply() == Reply::Gone,
                     ..LastRuns::default()
@@ -111,7 +115,9 @@ impl CheckedTarget {
     /// this node's network works. If this target began to pass only during that failure, `other`
     /// must fail `fall` more times, because servers return one by one after a network outage.
     fn passed_during_failure_of(&self, other: &CheckedTarget, check: &HealthCheck) -> bool {
-        let further_runs = check.interval.saturating_mul(check.fall.saturating_sub(1));
+        let took = other.last_runs.failed_after;
+        let between_runs = took.clamp(check.interval, check.longest_interval());
+        let further_runs = between_runs.saturating_mul(check.fall.saturating_sub(1));
         let both = self.last_runs.passing_since.zip(other.failed);
         both.is_some_and(|(passing, failed)| {
             failed.since < self.passed_at

@@ -8,7 +8,7 @@ use crate::config::{FallAction, GroupId};
 use crate::groups::FirstCheck;
 use crate::util::clock::Millis;
 
-/// After an outage of a whole service, one pass brings the other groups back for three intervals of
+/// After an outage of a whole service, one pass brings the other groups back for three runs of
 /// their checks, but at least for this time. Otherwise the first server back would get all clients.
 const MIN_RETURN_GRACE: Duration = Duration::from_secs(5);
 
@@ -42,7 +42,7 @@ impl Checks {
         let check = &mut group.checks[position.check];
         let target = &mut check.targets[position.target];
         let has_passed = target.first == FirstCheck::Passed && target.has_passed_last_run();
-        let grace = (check.definition.interval * 3).max(MIN_RETURN_GRACE);
+        let grace = (check.definition.longest_interval() * 3).max(MIN_RETURN_GRACE);
         let rises = has_passed
             && target.streak.state == CheckState::Failing
             && check.definition.fall_action != FallAction::Up

@@ -13,8 +13,8 @@ use crate::health::save::SavedState;
 use crate::health::streak::{CheckState, Streak};
 
 use super::{
-    Check, CheckedGroup, CheckedTarget, Checks, Position, ServicePort, TargetKey, TestedPorts, Watch,
-    times_in_a_row,
+    Check, CheckedGroup, CheckedTarget, Checks, Position, ServicePort, TargetKey, TestedPorts,
+    Watch, times_in_a_row,
 };
 
 impl Checks {

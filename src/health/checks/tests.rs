@@ -677,6 +677,39 @@ fn a_lone_node_holds_no_server_that_returns_a_little_later_than_another() {
 }
 
 #[test]
+fn a_lone_node_waits_for_further_failures_even_if_each_takes_longer_than_the_interval() {
+    let keys = "port = 1000\nfall = 3\ninterval = 1\ntimeout = 10\nrise = 'manual'";
+    let config = groups(&[(1, &check(1, keys)), (2, &check(2, keys))]);
+    for took in [Duration::from_secs(10), Duration::from_millis(1)] {
+        let mut manual = Manual(Running::start(&config), Millis(1_000));
+        manual.0.checks.follow(Source::Alone, &VoteState::default());
+        manual.play("1+ 2+ 1- 2- 1- 2- 1- 2- 2+");
+        let (key, failure) = (manual.0.keys(1)[0], Outcome::Failed(Failure::Refused));
+        let is_held = [(); 3].map(|()| {
+            manual.1 = manual.1 + took.max(Duration::from_millis(800));
+            manual.0.checks.note(key, &failure, took, manual.1);
+            !manual.0.checks.falls().is_empty()
+        });
+        assert_eq!(is_held, [false, false, true], "{took:?}");
+    }
+}
+
+#[test]
+fn after_an_outage_one_pass_suffices_for_as_long_as_three_runs_can_take() {
+    for (timeout, expected) in [(10, Status::Up), (1, Status::Draining)] {
+        let keys = format!("port = 1000\nfall = 1\ninterval = 1\ntimeout = {timeout}");
+        let mut running = Running::start(&groups(&[(1, &check(1, &keys))]));
+        running.note_all(1, "-");
+        let status = running.plan.status(GroupId(1));
+        status.set_awaited(true, Millis(1_000));
+        status.set_awaited(false, Millis(2_000));
+        let (key, checks) = (running.keys(1)[0], &mut running.checks);
+        checks.note(key, &Outcome::Passed, Duration::ZERO, Millis(20_000));
+        assert_eq!(running.status(1), expected, "timeout {timeout}");
+    }
+}
+
+#[test]
 fn a_state_that_is_taken_from_the_vote_causes_no_hold() {
     for (before, after) in [("1+ 1?", "1+"), ("1+ 1- 1?", "1+"), ("1?", "1-")] {
         let mut manual = Manual::start();

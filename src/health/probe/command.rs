@@ -141,11 +141,7 @@ impl CommandProbe {
         ]
     }
 
-    fn command_with(
-        &self,
-        variables: &Variables,
-        output: PipeWriter,
-    ) -> io::Result<Command> {
+    fn command_with(&self, variables: &Variables, output: PipeWriter) -> io::Result<Command> {
         let arguments = self.command.arguments.iter();
         let arguments = arguments.map(|it| expanded(it, variables));
         let mut command = Command::new(&self.command.program);
@@ -164,9 +160,8 @@ impl CommandProbe {
 
 /// Returns `text` with `${TARGET_HOST}` and the like replaced by their values.
 fn expanded(text: &str, variables: &Variables) -> String {
-    let replace = |text: String, (name, value): &(&str, String)| {
-        text.replace(&format!("${{{name}}}"), value)
-    };
+    let replace =
+        |text: String, (name, value): &(&str, String)| text.replace(&format!("${{{name}}}"), value);
     variables.iter().fold(text.to_owned(), replace)
 }
 

@@ -158,7 +158,10 @@ mod tests {
             ("--host=${TARGET_HOST}", "db.test:80 /sesame@db.test"),
             ("--to=${TARGET_HOST}:80", "db.test:80 /sesame@db.test"),
             ("--password=/sesame", "db.test:80 *******@db.test"),
-            ("--login=sesame@${TARGET_HOST}", "db.test:80 /**************"),
+            (
+                "--login=sesame@${TARGET_HOST}",
+                "db.test:80 /**************",
+            ),
             ("h=${TARGET_HOST} p=sesame", "db.test:80 /******@db.test"),
         ] {
             let output = b"db.test:80 /sesame@db.test";

@@ -101,7 +101,7 @@ impl Disagreements {
     }
 
     /// Returns a warning if `seen`, this node's state of a check, has differed from the cluster's
-    /// agreed state for longer than `(fall + rise) × interval`. Returns `None` unless another live
+    /// agreed state for longer than `fall + rise` runs can take. Returns `None` unless another live
     /// node reports the agreed state.
     pub fn message(
         &self,
@@ -115,7 +115,7 @@ impl Disagreements {
         let verdict = state.verdict(key).filter(|verdict| *verdict != seen)?;
         let lasted = now.since(since);
         let results = check.fall.saturating_add(check.successes_needed());
-        if lasted <= check.interval.saturating_mul(results) {
+        if lasted <= check.longest_interval().saturating_mul(results) {
             return None;
         }
         let mut votes = state.votes(key);

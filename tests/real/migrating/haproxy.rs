@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::old::{HAPROXY, Haproxy};
 use super::*;
+use crate::support::backend::Unresponsive;
 use crate::support::guide::changed;
 use crate::support::health::HealthServer;
 
@@ -147,7 +148,7 @@ fn a_server_that_answers_503_loses_its_connections_with_haproxy_and_here() {
 #[ignore = "needs root"]
 fn two_sections_keep_one_server_and_two_checks_tell_a_busy_server_from_a_dead_one() {
     in_guide(&[], || {
-        let mut servers = servers();
+        let _servers = servers();
         let pages = ["alder", "birch", "cedar"].map(|it| HealthServer::start_at(place(it), 8080));
         for page in &pages {
             page.set_delay(Duration::from_millis(1_500));
@@ -156,8 +157,18 @@ fn two_sections_keep_one_server_and_two_checks_tell_a_busy_server_from_a_dead_on
         let passes = proxy.subcommand(&["enable", "10.77.0.100", "--wait", "--timeout", "50"]);
         assert_eq!(passes.code, 0, "{}", passes.text);
         assert_spread(&PORTS[..2]);
-        // Alder's health page still answers, so only the second check can take it out.
-        assert_leaves(&mut servers, &PORTS[..2]);
+        // Alder's machine falls silent. The first check would need 30 s to take it out.
+        let [alder, _birch, _cedar] = pages;
+        drop(alder);
+        let _silent = Unresponsive::start((place("alder"), 8080).into());
+        proxy.log.wait("the second check fails", |line| {
+            line.contains("Up -> Disabled: health check TCP at 10.77.0.100:8080")
+        });
+        for client in 0..CLIENTS {
+            eventually("the client has another server", || {
+                ask(client, PORTS[0]).is_some_and(|name| name != "alder")
+            });
+        }
     });
 }
 

@@ -215,7 +215,8 @@ impl Checks {
             return false;
         };
         let servers = targets.chunk_by(|a, b| a.group == b.group);
-        let counted = servers.filter(|it| !self.groups[&it[0].group].not_counted_at.contains(&port));
+        let counted =
+            servers.filter(|it| !self.groups[&it[0].group].not_counted_at.contains(&port));
         let has_passed = |&it: &Position| self.at(it).history.latest() == Some(CheckResult::Passed);
         // Ask all checks of a server: a port may accept connections long before it answers.
         let passed = counted.clone().filter(|it| it.iter().all(has_passed));

@@ -171,6 +171,15 @@ fn a_node_reports_a_long_disagreement_with_other_live_nodes() {
              server"
         )
     );
+    let slow = HealthCheck {
+        timeout: Duration::from_secs(10),
+        ..definition.clone()
+    };
+    for (seconds, is_reported) in [(80, false), (81, true)] {
+        let check = (check(1), &slow);
+        let found = disagreements.message(&votes.0, THIS_NODE, check, Failing, after(seconds));
+        assert_eq!(found.is_some(), is_reported, "a run may take 10 s");
+    }
     votes.set_alive(&[1]);
     votes.set_alive(&[1, 2, 3]);
     votes.0.verdicts = Arc::new(states(&[(check(1), Passing)]));
