@@ -282,27 +282,22 @@ fn a_restart_or_an_upgrade_neither_opens_nor_closes_a_port() {
 }
 
 #[test]
-fn an_edit_of_the_check_or_a_new_name_of_the_service_neither_opens_nor_closes_a_port() {
+fn an_edit_of_the_check_keeps_a_port_ignored_only_at_a_reload() {
     let edited = CHECK.replace("rise = 1", "rise = 2");
+    let next = Service::with_added_port(CHECK).changed_to(|| plan("80, 81", &edited));
+    assert_eq!(next.map(|it| it.ignores_a_port()), [true, false, false]);
+}
+
+#[test]
+fn a_new_name_of_the_service_neither_opens_nor_closes_a_port() {
     let groups = (1..=3).map(|it| format!("groups.{it}.portmap = '192.0.2.{it}'\n"));
     let groups = String::from_iter(groups);
     let renamed = format!("expiration = 9\n[services.web]\nports = [80, 81]\n{groups}{CHECK}");
-    for (before, after) in [("+--", 0), ("++-", 3)] {
+    for (before, is_ignored) in [("+--", true), ("++-", false)] {
         let mut service = Service::with_added_port(CHECK);
         service.run(81, before);
-        let plan = Plan::from(&valid(&renamed));
-        let checks = service.checks.for_plan(&plan);
-        let renamed = Service { checks, plan };
-        for next in [
-            service.restarted(&edited),
-            service.upgraded(&edited),
-            renamed,
-        ] {
-            let added = next.checks.targets().map(|(.., it)| it);
-            let added = added.filter(|it| it.target.port() == Some(81));
-            let open = added.filter(|it| !next.checks.is_unopened(it));
-            assert_eq!(open.count(), after, "{before}");
-        }
+        service.checks = service.checks.for_plan(&Plan::from(&valid(&renamed)));
+        assert_eq!(service.ignores_a_port(), is_ignored, "{before}");
     }
 }
 
