@@ -14,7 +14,7 @@ const WARNING: &str = "health checks ignore port 5291";
 fn file(ports: &str) -> String {
     format!(
         "ports = [{ports}]\ngroups.0.portmap = '$0'\ngroups.1.portmap = '$1'\ngroups.2.portmap = '$2'\n\
-         healthchecks = [{{ interval = 0.2, timeout = 0.2, fall = 2, rise = 1 }}]"
+         healthchecks = [{{ interval = 0.2, timeout = 5, fall = 2, rise = 1 }}]"
     )
 }
 
