@@ -111,9 +111,6 @@ impl File {
         if odds.discover > 0 {
             text += "discover = 'pool.test'\n";
         }
-        if odds.has_drain_timeout {
-            text += "drain_timeout = 1\n";
-        }
         if odds.is_for_everybody {
             text += "key = 'everybody'\n";
         }

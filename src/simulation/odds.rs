@@ -21,8 +21,6 @@ pub struct Odds {
     pub disables: bool,
     /// Whether the health check has `rise = "manual"`.
     pub holds: bool,
-    /// Whether the configuration has a `drain_timeout`. The simulated proxy does not apply it.
-    pub has_drain_timeout: bool,
     /// Whether all servers but the first are backups.
     pub has_backups: bool,
     /// Whether the configuration has `key = "everybody"`.
@@ -83,7 +81,6 @@ pub const STORMY: Odds = Odds {
     expiration: EXPIRATION_MS / 1_000,
     disables: false,
     holds: false,
-    has_drain_timeout: false,
     has_backups: false,
     is_for_everybody: false,
     pause: 0,

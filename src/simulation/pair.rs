@@ -3,9 +3,8 @@
 use std::sync::atomic::Ordering;
 
 use super::files::{File, Server};
-use super::odds::{CALM, Odds};
+use super::odds::CALM;
 use super::outages::{ALONE_MS, FOREVER};
-use super::servers::Outage;
 use super::world::{EXPIRATION_MS, World};
 use crate::groups::Status;
 use crate::stick_table::tests::fixtures::key;
@@ -304,44 +303,4 @@ fn a_datagram_that_passes_while_its_client_is_claimed_renews_the_stick() {
         );
     }
     assert!(refused <= 3, "{refused}");
-}
-
-#[test]
-fn a_lone_node_rejoins_only_when_the_log_has_ended_an_outdated_drain() {
-    const DRAINED: Server = Server(0);
-    let odds = Odds {
-        has_drain_timeout: true,
-        ..CALM
-    };
-    for (is_order, has_ended) in [(false, true), (true, true), (false, false), (true, false)] {
-        let set_drain = |world: &mut World, drains: bool| {
-            if is_order {
-                let status = if drains { Status::Draining } else { Status::Up };
-                world.order(0, DRAINED, status, false).unwrap();
-            } else {
-                let until = if drains { FOREVER } else { 0 };
-                let outage = Outage {
-                    until,
-                    ..Outage::default()
-                };
-                world.set_outage(DRAINED, outage);
-            }
-            world.run(2_000);
-        };
-        let mut world = World::new(0, 2, 0, odds);
-        world.run(1_000);
-        set_drain(&mut world, true);
-        world.switch_off(1, ALONE_MS + 2_500);
-        world.run(ALONE_MS);
-        set_drain(&mut world, !has_ended);
-        let deadline = world.now + 10_000;
-        while world.hosts[0].node.phase().is_alone() {
-            assert!(world.now < deadline, "{is_order} {has_ended}");
-            world.step();
-        }
-        let host = &world.hosts[0];
-        let group = host.with_group(DRAINED, |it| it.stick_id).unwrap();
-        let is_up = host.replica.peek_agreed().takes_new(group);
-        assert_eq!(is_up, has_ended, "{is_order}");
-    }
 }

@@ -48,19 +48,6 @@ pub enum Silence {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Position(pub(super) u64);
 
-/// Whether, and for how long, the cluster had a connection's group Disabled or Draining. This
-/// includes periods that this node missed when they happened.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct GroupPast {
-    pub(crate) was_disabled: bool,
-    /// The longest overlap between the connection's lifetime and a past period in which its group
-    /// was Draining. The current period is not included.
-    pub(crate) drained_for: Option<Duration>,
-    /// A lower bound on how long the group's current drain has lasted. `None` if it is not
-    /// draining.
-    pub(crate) draining_for: Option<Duration>,
-}
-
 /// Briefly caches that a connection's client still belongs to its group, so that the connection
 /// need not lock the stick table each time it relays data.
 #[derive(Clone, Copy, Debug, Default)]

@@ -3,12 +3,11 @@
 //! those reports from reaching the stick table.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use super::balance::Balancer;
 use super::{
-    ClientIp, EntryRef, GroupPast, HangUp, KeyRef, Position, Refusal, RouteRequest, Silence, Stale,
-    Standing, UsedEntry,
+    ClientIp, EntryRef, HangUp, KeyRef, Position, Refusal, RouteRequest, Silence, Stale, Standing,
+    UsedEntry,
 };
 use crate::groups::{Groups, StickId};
 use crate::stick_table::{Assignment, Route, StickTable};
@@ -176,8 +175,8 @@ impl StickTable for Sticks {
         self.table.position()
     }
 
-    fn past_of(&self, group: StickId, after: Position, age: Duration) -> GroupPast {
-        self.table.past_of(group, after, age)
+    fn was_disabled(&self, group: StickId, after: Position) -> bool {
+        self.table.was_disabled(group, after)
     }
 
     fn is_overruled(&self, key: KeyRef<'_>, group: StickId) -> bool {

@@ -194,3 +194,22 @@ fn three_proxies_are_no_pair_while_one_is_absent() {
     cluster.wait_status(&[2], 0, "Draining");
     assert_eq!(cluster.group_of(0, 1), BACKUP);
 }
+
+#[test]
+#[ignore = "takes long, needs root"]
+fn a_standby_that_returns_with_an_older_file_rejoins_at_once_despite_drain_timeout() {
+    let mut cluster = TestCluster::started_with(listing(&[0, 1]), 2);
+    cluster.kill(&[2]);
+    let is_alone = |cluster: &TestCluster| {
+        let (_, raft) = api::get(cluster.node(1).host(), 1, "/api/v1/raft")?;
+        raft["node"]["quorum_lost"].as_bool()
+    };
+    eventually("node 1 is alone", || is_alone(&cluster) == Some(true));
+    // The log drains group 2, because the standby lacks it. On the lone node, the group is Up.
+    cluster.node_mut(1).reload(&listing(&[0, 1, 2]));
+    cluster.node_mut(2).launch(&listing(&[0, 1]));
+    eventually("node 1 has rejoined", || is_alone(&cluster) == Some(false));
+    cluster.wait_healthy(&[1, 2]);
+    cluster.wait_status(&[1], 2, "Draining");
+    assert!(cluster.group_of(0, 2) < 2);
+}

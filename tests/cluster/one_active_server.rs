@@ -1,13 +1,15 @@
-//! Node 1 misses changes of a group's status. Its open connections end as those of the other nodes
-//! did, and with the strict settings they never reach a second server.
+//! Node 1 misses changes of a group's status. A missed disable ends its open connections too, and
+//! with the strict settings they never reach a second server. `drain_timeout` counts from when the
+//! node itself sees the drain.
 
 use std::io::Write;
 use std::net::TcpStream;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crate::support::client::{self, StreamEnd};
-use crate::support::cluster::{ClusterConfig, TestCluster, network};
+use crate::support::cluster::{ClusterConfig, TestCluster, api, network};
 use crate::support::udp::{ONE_WAY, UdpClient, UdpServer};
+use crate::support::wait::{eventually, eventually_some};
 
 const ALL: [usize; 3] = [1, 2, 3];
 /// Longer than a lease.
@@ -136,15 +138,60 @@ fn a_connection_whose_stick_was_removed_outlives_a_lost_lease_and_an_upgrade() {
 
 #[test]
 #[ignore = "takes long, needs root"]
-fn a_missed_drain_resets_connections_if_it_lasted_for_drain_timeout() {
-    let (mut cluster, stream) = started("refuse", "drain_timeout", 1);
+fn a_drain_that_a_node_has_missed_resets_no_connection() {
+    let (mut cluster, stream) = started("refuse", "drain_timeout", 3);
     cluster.cut_off(&[1]);
     order(&cluster, "drain", "Draining");
     cluster.sleep(2 * LEASE);
     order(&cluster, "enable", "Up");
     client::exchange(&stream, b"without on_disabled it needs no lease").unwrap();
     cluster.heal();
+    cluster.wait_healthy(&[1]);
+    cluster.wait_status(&[1], 0, "Up");
+    assert_eq!(cluster.open(0, 1).0, 0);
+    client::expect_silence(&stream);
+}
+
+#[test]
+#[ignore = "takes long, needs root"]
+fn a_node_that_learns_of_a_drain_late_counts_drain_timeout_from_then() {
+    let (mut cluster, stream) = started("refuse", "drain_timeout", 3);
+    cluster.cut_off(&[1]);
+    order(&cluster, "drain", "Draining");
+    cluster.sleep(2 * LEASE);
+    let returned = Instant::now();
+    cluster.heal();
+    cluster.wait_status(&[1], 0, "Draining");
     assert_eq!(client::drain(&stream).1, StreamEnd::Reset);
+    assert!(returned.elapsed() >= Duration::from_secs(3));
+}
+
+#[test]
+#[ignore = "takes long, needs root"]
+fn an_upgrade_and_a_reload_keep_the_start_of_a_drain_and_a_new_drain_does_not() {
+    let (mut cluster, stream) = started("assign", "drain_timeout", 600);
+    let age = |cluster: &TestCluster| {
+        eventually_some("node 1 shows the drain", || {
+            let (_, groups) = api::get(cluster.node(1).host(), 1, "/api/v1/groups")?;
+            groups[0]["draining"]["for_seconds"].as_f64()
+        })
+    };
+    order(&cluster, "drain", "Draining");
+    eventually("the drain is 3 s old", || age(&cluster) >= 3.0);
+    cluster.node_mut(1).upgrade();
+    assert!(age(&cluster) >= 3.0);
+    cluster.wait_healthy(&[1]);
+    client::exchange(&stream, b"the timeout has not passed").unwrap();
+    let shorter = cluster.config.clone().group_set(0, "drain_timeout", 3);
+    cluster.reload(&shorter, &[1]);
+    assert!(age(&cluster) >= 3.0);
+    assert_eq!(client::drain(&stream).1, StreamEnd::Reset);
+
+    order(&cluster, "enable", "Up");
+    cluster.wait_status(&[1], 0, "Up");
+    let again = Instant::now();
+    order(&cluster, "drain", "Draining");
+    assert!(age(&cluster) < again.elapsed().as_secs_f64() + 1.0);
 }
 
 #[test]

@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::config::OnDisabled;
 use crate::groups::Status;
 use crate::proxy::End;
-use crate::stick_table::{GroupPast, Standing};
+use crate::stick_table::Standing;
 use crate::util::clock::Millis;
 
 /// How often a connection without a valid stick checks whether its client has been moved to another
@@ -20,10 +20,10 @@ pub struct Open {
     pub status: Status,
     pub on_disabled: OnDisabled,
     pub drain_timeout: Option<Duration>,
-    /// The time at which this node saw the group begin to drain.
+    /// The time at which this node last saw the group become Draining.
     pub draining_since: Option<Millis>,
-    /// The disables and drains of the group since the session was last evaluated.
-    pub past: GroupPast,
+    /// Whether the group was Disabled at any time since the session was last evaluated.
+    pub was_disabled: bool,
     /// Whether the client still belongs to this group. This is `Valid` unless the cluster may have
     /// changed the client's stick while this node was cut off.
     pub standing: Standing,
@@ -33,14 +33,16 @@ impl Open {
     /// Returns `Err` with the reason if the session must end. Otherwise returns the time at which
     /// to evaluate the session again, if that is needed.
     ///
-    /// `drain_timeout` runs from the start of the drain or of the connection, whichever is later.
+    /// `drain_timeout` runs from when this node last saw the group become Draining, or from the
+    /// connection's start if that is later. A node that restarts, or learns of the drain late,
+    /// therefore cuts later than the others.
     pub fn judge(&self, now: Millis) -> Result<Option<Millis>, End> {
         if self.standing == Standing::MovedByOperator {
             return Err(End::ClosedByOperator);
         }
         let mut again = None;
         if self.on_disabled == OnDisabled::Reset {
-            let is_disabled = self.status == Status::Disabled || self.past.was_disabled;
+            let is_disabled = self.status == Status::Disabled || self.was_disabled;
             if is_disabled || self.standing == Standing::Moved {
                 return Err(End::GroupDisabled);
             }
@@ -49,11 +51,11 @@ impl Open {
         let Some(timeout) = self.drain_timeout else {
             return Ok(again);
         };
-        let in_cluster = self.past.draining_for.map(|lasted| now - lasted);
-        let since = self.draining_since.into_iter().chain(in_cluster).min();
-        let since = since.filter(|_| self.status == Status::Draining);
+        let since = self
+            .draining_since
+            .filter(|_| self.status == Status::Draining);
         let due = since.map(|since| since.max(self.connected) + timeout);
-        if self.past.drained_for >= Some(timeout) || due.is_some_and(|due| due <= now) {
+        if due.is_some_and(|due| due <= now) {
             return Err(End::DrainTimeout);
         }
         Ok(again.into_iter().chain(due).min())

@@ -14,7 +14,7 @@ use crate::net::address::Endpoint;
 use crate::net::fault::Fault;
 use crate::net::sys::PeerState;
 use crate::proxy::End;
-use crate::stick_table::{GroupPast, Standing};
+use crate::stick_table::Standing;
 use crate::util::clock::Millis;
 
 const REFUSED: Fault = Fault::Target(Errno::CONNREFUSED);
@@ -178,7 +178,7 @@ fn open(status: Status) -> Open {
         on_disabled: OnDisabled::Keep,
         drain_timeout: None,
         draining_since: None,
-        past: GroupPast::default(),
+        was_disabled: false,
         standing: Standing::Valid,
     }
 }
@@ -196,7 +196,7 @@ fn a_disable_resets_connections_however_late_it_is_known() {
         (Status::Up, false, Standing::Unknown, asks_again),
     ] {
         let mut open = open(status);
-        (open.past.was_disabled, open.standing) = (was_disabled, standing);
+        (open.was_disabled, open.standing) = (was_disabled, standing);
         assert_eq!(open.judge(Millis(2_000)), Ok(None), "{open:?}");
         open.on_disabled = OnDisabled::Reset;
         assert_eq!(open.judge(Millis(2_000)), expected, "{open:?}");
@@ -204,23 +204,19 @@ fn a_disable_resets_connections_however_late_it_is_known() {
 }
 
 #[test]
-fn drain_timeout_counts_from_the_cluster_s_decision() {
+fn drain_timeout_counts_from_the_drain_or_from_a_later_connect() {
     use Status::{Disabled, Draining, Up};
     let (ends, due) = (Err(End::DrainTimeout), |at| Ok(Some(Millis(at))));
-    for (status, known_since, draining_for, drained_for, now, expected) in [
-        (Draining, Some(2_000), None, None, 2_000, due(5_000)),
-        (Draining, Some(2_000), None, None, 5_000, ends),
-        (Draining, Some(1), None, None, 3_500, due(4_000)),
-        (Draining, Some(9_000), Some(1_000), None, 9_000, due(11_000)),
-        (Draining, Some(9_000), Some(3_000), None, 9_000, ends),
-        (Disabled, None, Some(3_000), None, 9_000, Ok(None)),
-        (Up, None, None, Some(2_999), 9_000, Ok(None)),
-        (Up, None, None, Some(3_000), 9_000, ends),
+    for (status, draining_since, now, expected) in [
+        (Draining, Some(2_000), 4_999, due(5_000)),
+        (Draining, Some(2_000), 5_000, ends),
+        (Draining, Some(1), 3_999, due(4_000)),
+        (Draining, Some(1), 4_000, ends),
+        (Disabled, Some(2_000), 9_000, Ok(None)),
+        (Up, None, 9_000, Ok(None)),
     ] {
         let mut open = open(status);
-        open.draining_since = known_since.map(Millis);
-        open.past.draining_for = draining_for.map(ms);
-        open.past.drained_for = drained_for.map(ms);
+        open.draining_since = draining_since.map(Millis);
         assert_eq!(open.judge(Millis(now)), Ok(None), "{open:?}");
         open.drain_timeout = Some(ms(3_000));
         assert_eq!(open.judge(Millis(now)), expected, "{open:?} at {now}");

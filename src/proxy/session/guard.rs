@@ -78,7 +78,7 @@ pub struct Review {
 /// Methods that re-evaluate a connected session after a change of the configuration or of its
 /// group.
 impl<T: Transport> Session<T> {
-    /// Records the current point in the group's history, so that earlier drains and disables do not
+    /// Records the current point in the group's history, so that earlier disables do not
     /// affect this session.
     pub(super) fn skip_group_history(&mut self, cx: &Context) {
         self.position = cx.shared.sticks.position();
@@ -100,20 +100,18 @@ impl<T: Transport> Session<T> {
                 return Err(End::Failback);
             }
             let resets = group.settings.on_disabled == OnDisabled::Reset;
-            let after = after.filter(|_| resets || group.settings.drain_timeout.is_some());
-            let (sticks, age) = (&cx.shared.sticks, cx.now.since(connected));
-            let past = after.map(|after| sticks.past_of(group.stick_id, after, age));
+            let (sticks, disables) = (&cx.shared.sticks, group.counters.disables());
+            let was_disabled = std::mem::replace(&mut self.disables, disables) != disables
+                || (resets && after.is_some_and(|it| sticks.was_disabled(group.stick_id, it)));
             let mut open = Open {
                 connected,
                 status: group.status(),
                 on_disabled: group.settings.on_disabled,
                 drain_timeout: group.settings.drain_timeout,
                 draining_since: group.counters.draining_since(),
-                past: past.unwrap_or_default(),
+                was_disabled,
                 standing: Standing::Valid,
             };
-            let disables = group.counters.disables();
-            open.past.was_disabled |= std::mem::replace(&mut self.disables, disables) != disables;
             if resets && sticks.cut_off_at().is_some() {
                 open.standing = self.missed_standing(cx, review.cut_off_at >= Some(connected));
             }

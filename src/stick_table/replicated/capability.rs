@@ -25,8 +25,8 @@ pub(crate) enum Capability {
     /// All nodes report whether a client has open connections (`Op::Returned`, `Op::Unreached`,
     /// `Op::Checked`).
     IdleChecks,
-    /// The state keeps the past statuses of groups, and `Op::Unreached` also applies to sticks
-    /// without an established connection.
+    /// The state records when each group was last Disabled, and `Op::Unreached` also applies to
+    /// sticks without an established connection.
     StatusHistory,
     /// UDP clients that no server has answered get a rank of their own (`Op::AssignUnanswered`,
     /// `Op::RenewUnanswered`).

@@ -15,7 +15,6 @@ use crate::stick_table::replicated::agreed::AgreedGroup;
 use crate::stick_table::replicated::capability::Capability;
 use crate::stick_table::replicated::codec::{Compact, PerGroup, details, get_key, put_key};
 use crate::stick_table::replicated::entry::{Entry, EntryState};
-use crate::stick_table::replicated::history::{Drain, MAX_DRAINS, StatusHistory};
 use crate::stick_table::replicated::idle_checks::LaggingNodes;
 use crate::stick_table::replicated::ops::{GroupOrder, Logged, LoggedOrder};
 use crate::stick_table::replicated::state::TableState;
@@ -124,7 +123,7 @@ impl Header {
         }
         if Capability::StatusHistory.is_in(self.rules) {
             for group in agreement.groups.values_mut() {
-                io.field::<Compact, _>(&mut group.history)?;
+                io.field::<DisabledAt, _>(&mut group.disabled_at)?;
             }
             io.field::<Compact, _>(&mut self.evictions_due)?;
             for member in agreement.members.values_mut() {
@@ -184,19 +183,36 @@ layouts! { Compact:
         checked = Index(0), is_witness = false, has_claims = false, is_starting = false,
         discovered = Arc::default(), service_keys = Arc::default()
     } require |it| usize::from(it.slot) < MAX_MEMBERS => OutOfRange;
-    struct Group { agreed, unusable: Maybe<Self>; history = StatusHistory::default() }
+    struct Group { agreed, unusable: Maybe<Self>; disabled_at = Index(0) }
         require |it| it.agreed.status.is_usable() == it.unusable.is_none() => Disorder;
     struct AgreedGroup { status, takes_new, weight, backup, reason: Text<MAX_REASON_BYTES> };
     struct Unusable { since, passed };
     struct LaggingNodes { overdue, latest_check: Maybe<(Self, Self)> };
-    struct StatusHistory {
-        disabled_at, draining_since: Maybe<Self>, drains: List<Self, MAX_DRAINS>
-    };
-    struct Drain { from, to, ended_at };
     struct GroupOrder { group: Fixed, status: Maybe<Self>, kept: Maybe<Self>; is_hold = false };
     struct LoggedOrder { order, by, at };
     struct Logged<Label> { value, at };
     struct Logged<IpAddr> { value, at };
+}
+
+/// The layout of [`Group::disabled_at`]. The format follows that index with the start of the
+/// group's current drain, and with a list of its past drains. Both are written empty, and skipped
+/// when read. A version that uses them then counts `drain_timeout` from what it has seen itself.
+pub(super) struct DisabledAt;
+
+type DrainsLayout = (Maybe<Compact>, List<(Compact, (Compact, Compact)), 16>);
+type Drains = (Option<LogTime>, Vec<(LogTime, (LogTime, Index))>);
+
+impl Layout<Index> for DisabledAt {
+    fn put(out: &mut Vec<u8>, index: &Index) {
+        Compact::put(out, index);
+        DrainsLayout::put(out, &Drains::default());
+    }
+
+    fn get(reader: &mut Reader<'_>) -> Result<Index> {
+        let index = Compact::get(reader)?;
+        let _: Drains = DrainsLayout::get(reader)?;
+        Ok(index)
+    }
 }
 
 /// The orders are stored as a list without keys, because each order names its group.

@@ -291,10 +291,8 @@ fn a_snapshot_tells_what_a_node_has_missed_once_all_members_can_read_that() {
         (Capability::StatusHistory.since(), true),
     ] {
         log.state.use_version(version);
-        let (before, connected) = (log.state.index, log.state.time);
+        let before = log.state.index;
         log.found(&[1], Status::Disabled);
-        log.found(&[1], Status::Draining);
-        log.pass(7_000);
         log.found(&[], Status::Up);
         let bytes = try_read(&mut *log.state.snapshot()).unwrap();
         assert_eq!(u16::from(bytes[0]), version);
@@ -302,15 +300,20 @@ fn a_snapshot_tells_what_a_node_has_missed_once_all_members_can_read_that() {
         // version, continues with that state.
         log.state = TestLog::empty().state;
         log.state.restore(&mut &bytes[..]).unwrap();
-        let histories = log.state.entries.replica.histories.load();
-        let past = |group| histories[&StickId(group)].past(before, connected, log.state.time);
-        assert_eq!(
-            (past(1).was_disabled, past(2).was_disabled),
-            (is_known, false)
-        );
-        assert_eq!(
-            past(1).drained_for.map(|it| it.as_secs()),
-            is_known.then_some(7)
-        );
+        let replica = &log.state.entries.replica;
+        assert_eq!(replica.was_disabled(StickId(1), before), is_known);
+        assert!(!replica.was_disabled(StickId(1), log.state.index));
+        assert!(!replica.was_disabled(StickId(2), before));
     }
+}
+
+#[test]
+fn stored_drains_are_skipped_and_keep_their_place_in_the_format() {
+    use super::format::DisabledAt;
+    use crate::util::layout::Layout;
+    // Disabled at index 5, draining since 90 ms, and one drain from 10 to 40 ms that ended at index 7.
+    let stored = [5, 1, 90, 1, 10, 40, 7];
+    let disabled_at = DisabledAt::decode(&stored).unwrap();
+    assert_eq!(disabled_at.0, 5);
+    assert_eq!(DisabledAt::encode(&disabled_at), [5, 0, 0]);
 }

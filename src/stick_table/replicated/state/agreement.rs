@@ -13,7 +13,6 @@ use crate::stick_table::ServiceExpirations;
 use crate::stick_table::replicated::agreed::{
     Addresses, Agreed, AgreedGroup, AgreedMember, Labels, MAX_FENCES, Roles,
 };
-use crate::stick_table::replicated::history::StatusHistory;
 use crate::stick_table::replicated::ops::{
     Discovered, GroupOrder, HealthStatus, LoggedOrder, MemberConfig, StickTableFull,
 };
@@ -53,7 +52,10 @@ pub(in super::super) struct Group {
     pub agreed: AgreedGroup,
     /// Set while the group is Disabled, so that even its known clients cannot use it.
     pub unusable: Option<Unusable>,
-    pub history: StatusHistory,
+    /// The last log index at which the agreed state changed while the group was Disabled, or 0. A
+    /// node that was cut off or paused may get only the group's final status, and learns from this
+    /// index that it has missed a disable.
+    pub disabled_at: Index,
 }
 
 /// Records since which log index a group has been Disabled, and whether its clients may get other
@@ -372,7 +374,7 @@ impl Agreement {
                 let group = self.groups.entry(id).or_insert_with(|| Group {
                     agreed: agreed.clone(),
                     unusable: None,
-                    history: StatusHistory::default(),
+                    disabled_at: Index(0),
                 });
                 group.unusable = match (agreed.status.is_usable(), group.unusable) {
                     (true, _) => None,
