@@ -6,11 +6,11 @@ use super::{count, open_node};
 use crate::services::cluster::{ask, config};
 use crate::support::cluster::{TestCluster, api, network};
 use crate::support::wait::eventually_within;
-use crate::support::{PATIENCE, eventually};
+use crate::support::{PATIENCE, eventually, http};
 
 #[test]
 #[ignore = "takes long, needs root and chromium"]
-fn a_hung_proxy_and_a_hung_witness_are_warned_of() {
+fn every_node_warns_of_a_hung_proxy_and_a_hung_witness() {
     // Five nodes keep their majority without two, so both cases share the wait of 60 s.
     let file = config(&[1, 2, 3, 4, 5], "ports = 5280\nservers = '$0'").witness(5);
     let mut nodes = TestCluster::new(5, 1, file.clone());
@@ -22,37 +22,53 @@ fn a_hung_proxy_and_a_hung_witness_are_warned_of() {
     let warning = |node| format!("({}) does not answer", network::address(node));
     let warns = |node, of| status(node).contains(&warning(of));
 
+    // The shipped alert `TcpffeeClusterNodeDown` fires for each of these series that is 0.
+    let alerted = |node| {
+        let server = (network::address(node), 2340).into();
+        let host = nodes.node(node).host();
+        let metrics = host.run(move || http::get(server, "/metrics").text());
+        let zeros = Vec::from_iter(metrics.lines().filter(|it| {
+            it.starts_with("tcpffee_raft_member_connected{")
+                && it.contains(r#"raft="stick_table""#)
+                && it.ends_with(" 0")
+        }));
+        let host_label = |of| format!(r#"host="{}""#, network::address(of));
+        Vec::from_iter((1..=5).filter(|&of| zeros.iter().any(|it| it.contains(&host_label(of)))))
+    };
+
     (4..=5).for_each(|it| nodes.node(it).pause());
-    // A new leader counts the 60 s again, and a busy machine may cause an election.
-    eventually_within(Duration::from_secs(120) + PATIENCE, "the warnings", || {
+    eventually_within(Duration::from_secs(65) + PATIENCE, "the warnings", || {
         std::thread::sleep(Duration::from_secs(1));
-        let warns_of_witness = (1..=3).any(|it| warns(it, 5));
-        warns_of_witness && (1..=3).all(|it| warns(it, 4))
+        (1..=3).all(|it| warns(it, 4) && warns(it, 5))
     });
     for node in 1..=3 {
         eventually("the node is healthy and ready", || {
             ["/api/v1/health", "/api/v1/ready"].map(|it| get(node, it).0) == [200, 200]
         });
         assert!((1..=3).all(|of| !warns(node, of)), "{}", status(node));
+        eventually("the metric is 0", || alerted(node) == [4, 5]);
     }
     eventually("the table of nodes says so", || {
         status(1).contains("  does not answer\n")
     });
 
-    let mut browser = open_node(&nodes, 1);
-    let state = "#raft-groups tr:nth-child(4) td:last-child";
-    browser.wait_text("#verdict-concerns", &warning(4));
-    browser.wait_text(state, "does not answer");
-    assert_eq!(
-        count(&mut browser, &format!("{state} [data-level=good]")),
-        0
-    );
+    let leads = |node| nodes.node(node).raft_status().unwrap().role == "leader";
+    let follower = (1..=3).find(|&it| !leads(it)).unwrap();
+    let mut browser = open_node(&nodes, follower);
+    let state = |node| format!("#raft-groups tr:nth-child({node}) td:last-child");
+    for node in 4..=5 {
+        browser.wait_text("#verdict-concerns", &warning(node));
+        browser.wait_text(&state(node), "does not answer");
+        let good = format!("{} [data-level=good]", state(node));
+        assert_eq!(count(&mut browser, &good), 0);
+    }
     assert_eq!(count(&mut browser, ".raft .line [data-level=good]"), 0);
 
     (4..=5).for_each(|it| nodes.node(it).resume());
-    browser.wait_text(state, "connected");
+    (4..=5).for_each(|it| browser.wait_text(&state(it), "connected"));
     eventually("the warnings end", || {
-        (1..=3).all(|it| !status(it).contains("does not answer"))
+        (1..=5).all(|it| !status(it).contains("does not answer"))
+            && (1..=3).all(|it| alerted(it).is_empty())
     });
 }
 

@@ -1,10 +1,7 @@
-//! Remembers when this node finished its start, and when it became the leader. What the node found at
-//! such a moment may be much older, so no age is counted from before it.
+//! Remembers when this node finished its start. A group's status that the node had by then may be
+//! much older than this process, so the age of such a status is only a lower bound.
 
 use std::time::Duration;
-
-use tcpffee_raft::core::Role;
-use tcpffee_raft::ids::Term;
 
 use super::Statistics;
 use crate::util::clock::Millis;
@@ -18,8 +15,6 @@ pub(super) struct Milestones {
     /// When the node had the statuses that its groups had before its start. `None` while a cluster
     /// node is starting. An upgrade keeps this time.
     pub restored_at: Option<Millis>,
-    /// The term in which this node leads the stick table's Raft group, and since when.
-    leading: Option<(Term, Millis)>,
 }
 
 impl Milestones {
@@ -27,7 +22,6 @@ impl Milestones {
     pub fn new(is_standalone: bool, now: Millis) -> Milestones {
         Milestones {
             restored_at: is_standalone.then_some(now),
-            leading: None,
         }
     }
 
@@ -36,17 +30,10 @@ impl Milestones {
         self.restored_at.is_some_and(|at| since > at)
     }
 
-    /// Returns how long this node has led in `term`, or zero if it is not the leader.
-    pub fn led_for(&self, term: Term, now: Millis) -> Duration {
-        let leading = self.leading.filter(|&(led, _)| led == term);
-        leading.map_or(Duration::ZERO, |(_, since)| now.since(since))
-    }
-
-    fn update(&mut self, is_starting: bool, led_term: Option<Term>, now: Millis) {
+    fn update(&mut self, is_starting: bool, now: Millis) {
         if !is_starting {
             self.restored_at.get_or_insert(now + STATUSES_ARRIVE_WITHIN);
         }
-        self.leading = led_term.map(|term| (term, now - self.led_for(term, now)));
     }
 }
 
@@ -56,11 +43,9 @@ impl Statistics {
         let Some(cluster) = &self.sources.cluster else {
             return;
         };
-        let raft = cluster.stick_table.status();
-        let led_term = (raft.role == Role::Leader).then_some(raft.term);
         let is_starting = cluster.node.phase().is_starting();
         let now = self.sources.clock.now();
-        self.milestones.locked().update(is_starting, led_term, now);
+        self.milestones.locked().update(is_starting, now);
     }
 }
 
@@ -75,24 +60,11 @@ mod tests {
         assert!(standalone.has_seen_begin(Millis(5_001)));
 
         let mut node = Milestones::new(false, Millis(5_000));
-        node.update(true, None, Millis(6_000));
+        node.update(true, Millis(6_000));
         assert!(!node.has_seen_begin(Millis(8_000)));
-        node.update(false, None, Millis(9_000));
-        node.update(false, None, Millis(20_000));
+        node.update(false, Millis(9_000));
+        node.update(false, Millis(20_000));
         assert!(!node.has_seen_begin(Millis(9_100)));
         assert!(node.has_seen_begin(Millis(11_000)));
-    }
-
-    #[test]
-    fn the_time_as_leader_begins_again_in_each_term() {
-        let mut node = Milestones::new(false, Millis(0));
-        let mut led_for = |led_term: Option<u64>, second: u64| {
-            let now = Millis(second * 1_000);
-            node.update(false, led_term.map(Term), now);
-            node.led_for(Term(led_term.unwrap_or(3)), now).as_secs()
-        };
-        assert_eq!([led_for(Some(2), 10), led_for(Some(2), 80)], [0, 70]);
-        assert_eq!([led_for(Some(3), 81), led_for(Some(3), 90)], [0, 9]);
-        assert_eq!(led_for(None, 91), 0);
     }
 }

@@ -1,7 +1,6 @@
 //! Serves `/api/v1/peers`, which lists the nodes of the cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tcpffee_raft::driver::{Status, boot_time};
@@ -17,8 +16,6 @@ use crate::stats::response::Response;
 #[cfg(test)]
 use crate::stats::spec::document::{Busy, Refused};
 use crate::stick_table::replicated::agreed::Agreed;
-use crate::stick_table::replicated::node::ABSENCE_TIMEOUT;
-use crate::util::locks::Lock;
 
 /// Lists the nodes of the cluster
 ///
@@ -56,9 +53,7 @@ pub struct Peer {
     /// Whether the peer is connected to this node in at least one Raft group. Always true for this
     /// node's own entry.
     pub connected: bool,
-    /// Whether the peer is connected but does not answer: the cluster has declared it absent, or the
-    /// leader has had no message from it for 60 s. Only the leader reports a hung witness. Always
-    /// false while this node has no leader.
+    /// Whether the peer is connected, but has not answered this node for 60 s.
     pub hung: bool,
     /// The newest format version of Raft log commands that the peer supports; null until the peer
     /// has reported it.
@@ -92,15 +87,12 @@ impl Statistics {
         };
         let peers = &self.sources.proxy.generation().config.peers;
         let witnesses = peers.iter().filter(|it| it.witness);
-        let (sticks, now) = (cluster.stick_table.status(), self.sources.clock.now());
-        let led_for = self.milestones.locked().led_for(sticks.term, now);
         Peers::new(
-            &sticks,
+            &cluster.stick_table.status(),
             &cluster.healthchecks.status(),
             &cluster.node.replica().peek_agreed(),
             &peer_hosts(peers),
             &witnesses.map(|it| node_id(it.mac_address)).collect(),
-            led_for,
             boot_time(),
         )
     }
@@ -116,14 +108,12 @@ impl Statistics {
 }
 
 impl Peers {
-    /// `led_for` is how long this node has led the stick table's Raft group.
     fn new(
         sticks: &Status,
         checks: &Status,
         agreed: &Agreed,
         hosts: &HostNames,
         witnesses: &BTreeSet<NodeId>,
-        led_for: Duration,
         now: NodeTime,
     ) -> Peers {
         let mut ids: BTreeSet<NodeId> = hosts.keys().copied().collect();
@@ -138,21 +128,17 @@ impl Peers {
             let version = both().find_map(|member| member.version);
             let conflict = both().find_map(|member| member.conflict.clone());
             let member = agreed.members.get(&id);
-            // A hung process stays connected, because its kernel keeps the connections open.
-            let is_gone = member.is_some_and(|it| !it.present) || is_silent(&stick_table, led_for);
-            let has_session = member.is_some_and(|member| member.is_registered);
-            let may_hang = connected && stick_table.belongs && !stick_table.own && !has_session;
             Peer {
                 node: id.to_string(),
                 host: hosts.get(&id).cloned(),
                 own: id == sticks.node,
                 configured: hosts.contains_key(&id),
                 connected,
-                hung: sticks.lease_until.is_some() && may_hang && is_gone,
+                hung: stick_table.hung || healthchecks.hung,
                 version,
                 conflict,
                 present: member.is_some_and(|member| member.present),
-                has_session,
+                has_session: member.is_some_and(|member| member.is_registered),
                 stick_table,
                 healthchecks,
                 witness: witnesses.contains(&id),
@@ -164,67 +150,29 @@ impl Peers {
     }
 }
 
-/// Returns whether this node, as the leader, has had no message from `member` for
-/// [`ABSENCE_TIMEOUT`]. This finds a hung witness, which the cluster never declares absent.
-fn is_silent(member: &Member, led_for: Duration) -> bool {
-    // A voter that has never answered this leader has been silent since the election. A learner may
-    // have joined just now.
-    let since_election = member.votes.then_some(led_for.as_secs_f64());
-    member.silent_seconds.or(since_election) >= Some(ABSENCE_TIMEOUT.as_secs_f64())
-}
-
 #[cfg(test)]
 mod tests {
-    use tcpffee_raft::ids::Index;
-
     use super::super::raft::tests::{NOW, hosts, leader};
     use super::*;
-    use crate::stick_table::replicated::agreed::AgreedMember;
-
-    /// Returns whether node 2, which is connected, counts as hung.
-    fn is_hung(status: &Status, agreed: &Agreed, led_seconds: u64) -> bool {
-        let (led_for, witnesses) = (Duration::from_secs(led_seconds), BTreeSet::new());
-        let peers = Peers::new(status, status, agreed, &hosts(), &witnesses, led_for, NOW).peers;
-        assert!(peers[1].connected && !peers[0].hung && !peers[2].hung);
-        peers[1].hung
-    }
 
     #[test]
-    fn a_member_that_is_declared_absent_is_hung_while_there_is_a_leader() {
-        let agreed = |present, is_registered| {
-            let member = AgreedMember {
-                boot: 1,
-                present,
-                unregistered_at: Index(0),
-                is_registered,
-                config: Default::default(),
-            };
-            Agreed {
-                members: [(NodeId(2), member)].into(),
-                ..Agreed::default()
-            }
+    fn a_connected_peer_is_hung_after_60_s_without_an_answer_whether_or_not_there_is_a_leader() {
+        let leaderless = Status {
+            leader: None,
+            lease_until: None,
+            members: Vec::new(),
+            ..leader()
         };
-        let mut follower = leader();
-        follower.members.clear();
-        assert!(is_hung(&follower, &agreed(false, false), 0));
-        assert!(!is_hung(&follower, &agreed(true, false), 0));
-        assert!(!is_hung(&follower, &agreed(false, true), 0));
-        follower.lease_until = None;
-        assert!(!is_hung(&follower, &agreed(false, false), 0));
-    }
-
-    #[test]
-    fn a_witness_is_hung_after_60_s_of_silence_even_if_it_has_never_answered_this_leader() {
-        for (silent_ms, led_seconds, expected) in [
-            (Some(59_999), 900, false),
-            (Some(60_000), 900, true),
-            (None, 59, false),
-            (None, 60, true),
-        ] {
-            let mut status = leader();
-            status.members[0].silent_ms = silent_ms;
-            let found = is_hung(&status, &Agreed::default(), led_seconds);
-            assert_eq!(found, expected, "{silent_ms:?} {led_seconds}");
+        for mut status in [leader(), leaderless] {
+            for (unanswered_ms, is_hung) in [(59_999, false), (60_000, true)] {
+                for peer in &mut status.peers {
+                    peer.unanswered_ms = unanswered_ms;
+                }
+                let (agreed, witnesses) = (Agreed::default(), BTreeSet::new());
+                let all = Peers::new(&status, &leader(), &agreed, &hosts(), &witnesses, NOW);
+                let found = Vec::from_iter(all.peers.iter().map(|it| (it.connected, it.hung)));
+                assert_eq!(found, [(true, false), (true, is_hung), (false, false)]);
+            }
         }
     }
 
@@ -242,7 +190,6 @@ mod tests {
             &Agreed::default(),
             &hosts,
             &[NodeId(2)].into(),
-            Duration::ZERO,
             NOW,
         )
         .peers;

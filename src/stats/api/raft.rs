@@ -189,6 +189,9 @@ pub struct Member {
     pub votes: bool,
     /// Whether the member is connected to this node. Always true for this node's own entry.
     pub connected: bool,
+    /// Whether the member is connected, but has not answered this node for [`HUNG_AFTER_MS`].
+    #[serde(skip)]
+    pub hung: bool,
     /// The highest index up to which the member's log is known to match the leader's log.
     pub matched: Option<u64>,
     /// The highest log index that the member has applied.
@@ -422,6 +425,11 @@ impl RaftCounts {
     }
 }
 
+/// A connected peer hangs if nothing has arrived from it for this long since this node wrote to it.
+/// A running peer reports every 5 s, or answers this node's report. A hung process stays connected,
+/// because its kernel keeps the connections open.
+const HUNG_AFTER_MS: u64 = 60_000;
+
 impl Member {
     /// Describes node `id` in the Raft group with this `status`. The node need not be a member of
     /// that group.
@@ -440,7 +448,7 @@ impl Member {
         let life = life.or(own.then_some(status.incarnation));
         let peer = status.peers.iter().find(|peer| peer.id == id);
         let links = peer.map_or_default(|peer| links(peer, now));
-        let is_open = |link: &Link| link.state == LinkState::Connected;
+        let is_linked = links.iter().any(|it| it.state == LinkState::Connected);
         let votes = status.voters.contains(&id);
         let conflict = status.conflicts.get(&id);
         Member {
@@ -449,7 +457,8 @@ impl Member {
             own,
             belongs: votes || status.learners.contains(&id),
             votes,
-            connected: own || links.iter().any(is_open),
+            connected: own || is_linked,
+            hung: is_linked && peer.is_some_and(|it| it.unanswered_ms >= HUNG_AFTER_MS),
             matched,
             applied: applied.or(of_leader(status.applied.0)),
             lag: matched.map(|matched| status.last.index.0.saturating_sub(matched)),

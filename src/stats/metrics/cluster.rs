@@ -122,10 +122,11 @@ const RAFT: &[Metric<RaftGroup>] = &[
     ),
     gauge(
         "tcpffee_raft_member_connected",
-        "Whether a cluster member is connected; always 1 for this node itself.",
+        "Whether a cluster member is connected, and has not been silent for 60 s; always 1 for this node itself.",
         |group, out| {
             for member in &group.members {
-                out.add(&[("member", &member.node)], member.connected);
+                let answers = member.connected && !member.hung;
+                out.add(&[("member", &member.node)], answers);
             }
         },
     ),

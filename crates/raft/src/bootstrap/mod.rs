@@ -72,6 +72,11 @@ pub use message::{LogInfo, MAX_MESSAGE_BYTES, Message, NodeInfo, StoreContent};
 /// that the peer still lacks is repeated at the same interval.
 pub const REPEAT_MS: u64 = 500;
 
+/// Interval in milliseconds of the reports that only show that this node runs. Two followers send
+/// each other nothing else, so without these reports neither could tell that the other hangs. The
+/// value leaves room for a late tick, so that a report is sent at least every 5 s.
+const IDLE_REPEAT_MS: u64 = 4_500;
+
 /// The arguments of [`Bootstrap::new`]: this node's id, configuration and stored state.
 #[derive(Clone, Debug)]
 pub struct Start {
@@ -147,14 +152,13 @@ struct Peer {
     info: Option<NodeInfo>,
     /// The peer's cluster, if the peer rejected the handshake because it belongs to that cluster.
     other_cluster: Option<ClusterId>,
-    /// When this node last sent the peer a message.
-    sent_at: Option<NodeTime>,
 }
 
 /// The state machine with which one node takes part in creating a cluster.
 ///
 /// It stays in use after the cluster exists: it sends the initial cluster to peers that lack it,
-/// and handles `tcpffee cluster form` using each peer's [`NodeInfo`].
+/// and handles `tcpffee cluster form` using each peer's [`NodeInfo`]. It also keeps reporting to
+/// every connected node, so that silence shows that this node hangs.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Bootstrap {
     id: NodeId,
@@ -164,6 +168,8 @@ pub struct Bootstrap {
     state: LocalState,
     /// All configured peers except this node.
     peers: BTreeMap<NodeId, Peer>,
+    /// When this node last sent a report to each connected node, whether or not it is configured.
+    reported_at: BTreeMap<NodeId, NodeTime>,
     now: NodeTime,
     effects: Vec<Effect>,
 }
@@ -179,6 +185,7 @@ impl Bootstrap {
             new_cluster: start.new_cluster,
             state: start.state,
             peers: BTreeMap::new(),
+            reported_at: BTreeMap::new(),
             now,
             effects: Vec::new(),
         };
@@ -192,13 +199,16 @@ impl Bootstrap {
         std::mem::take(&mut self.effects)
     }
 
-    /// Sets the current time, and resends messages that may have been lost.
+    /// Sets the current time, and sends the reports that are due.
     pub fn tick(&mut self, now: NodeTime) {
         self.now = now;
-        let peers: Vec<NodeId> = self.peers.keys().copied().collect();
-        for peer in peers {
-            if self.may_repeat(peer) && self.needs_periodic_report(peer) {
-                self.send_to(peer);
+        let connected = self.reported_at.keys().copied();
+        let due = connected.filter(|&id| self.is_report_older_than(id, self.repeat_ms(id)));
+        for id in Vec::from_iter(due) {
+            if self.connected_peer(id).is_some() {
+                self.send_to(id);
+            } else {
+                self.send_sign_of_life(id);
             }
         }
     }
@@ -207,6 +217,7 @@ impl Bootstrap {
     /// this node's [`NodeInfo`]. Call this after each handshake, before passing on messages from
     /// that connection.
     pub fn peer_up(&mut self, id: NodeId, incarnation: Incarnation) {
+        self.reported_at.insert(id, self.now);
         let Some(peer) = self.peers.get_mut(&id) else {
             return;
         };
@@ -222,6 +233,7 @@ impl Bootstrap {
 
     /// Records that a peer has disconnected, and forgets the peer's [`NodeInfo`].
     pub fn peer_down(&mut self, id: NodeId) {
+        self.reported_at.remove(&id);
         if let Some(peer) = self.peers.get_mut(&id) {
             *peer = Peer::default();
         }
@@ -411,24 +423,36 @@ impl Bootstrap {
     /// Sends this node's [`NodeInfo`] to a connected peer. Also sends the initial cluster if the
     /// peer lacks it and would accept it.
     fn send_to(&mut self, id: NodeId) {
+        let Some(incarnation) = self.peers.get(&id).and_then(|it| it.incarnation) else {
+            return;
+        };
+        self.send_report(id, incarnation);
+        if let Some(initial) = self.initial_cluster_for(id) {
+            let message = Message::InitialCluster(initial.clone());
+            self.effects.push(Effect::Send { to: id, message });
+        }
+    }
+
+    /// Sends a report to a node that is still connected, although this node's configuration has
+    /// dropped it. The report is addressed to this node's own incarnation, so the receiver ignores
+    /// its content. It therefore cannot change who forms or joins a cluster.
+    fn send_sign_of_life(&mut self, id: NodeId) {
+        self.send_report(id, self.incarnation);
+    }
+
+    fn send_report(&mut self, id: NodeId, to: Incarnation) {
         let info = NodeInfo {
             statement: self.statement.clone(),
             content: self.content(),
         };
-        let initial = self.initial_cluster_for(id).cloned();
-        let now = self.now;
-        let Some(peer) = self.peers.get_mut(&id) else {
-            return;
-        };
-        let Some(to) = peer.incarnation else {
-            return;
-        };
-        peer.sent_at = Some(now);
-        let mut send = |message| self.effects.push(Effect::Send { to: id, message });
-        send(Message::NodeInfo { to, info });
-        if let Some(initial) = initial {
-            send(Message::InitialCluster(initial));
-        }
+        let message = Message::NodeInfo { to, info };
+        self.effects.push(Effect::Send { to: id, message });
+        self.reported_at.insert(id, self.now);
+    }
+
+    /// Returns the peer `id`, if it is configured and has connected since it was added.
+    fn connected_peer(&self, id: NodeId) -> Option<&Peer> {
+        self.peers.get(&id).filter(|it| it.incarnation.is_some())
     }
 
     /// Returns the initial cluster to send to a peer. Returns `None` unless this node has it on
@@ -451,26 +475,31 @@ impl Bootstrap {
     }
 
     /// Replies to a peer's [`NodeInfo`] if the peer lacks the initial cluster. A node with a leader
-    /// also replies, at most once per `REPEAT_MS`, because such a node sends no periodic `NodeInfo`
-    /// to peers that have a log.
+    /// also replies, at most once per `REPEAT_MS`, because such a node rarely sends its `NodeInfo`
+    /// by itself to peers that have a log.
     fn answer(&mut self, peer: NodeId) {
-        if self.initial_cluster_for(peer).is_some() || (self.has_leader() && self.may_repeat(peer))
+        if self.initial_cluster_for(peer).is_some()
+            || (self.has_leader() && self.is_report_older_than(peer, REPEAT_MS))
         {
             self.send_to(peer);
         }
     }
 
-    fn may_repeat(&self, peer: NodeId) -> bool {
-        let sent_at = self.peers.get(&peer).and_then(|peer| peer.sent_at);
-        sent_at.is_none_or(|sent_at| self.now.since(sent_at) >= REPEAT_MS)
+    fn is_report_older_than(&self, id: NodeId, ms: u64) -> bool {
+        let reported_at = self.reported_at.get(&id);
+        reported_at.is_none_or(|&at| self.now.since(at) >= ms)
     }
 
-    /// Returns whether this node should keep resending its [`NodeInfo`] to `peer`. That stops while
-    /// this node has a leader and the peer has a log.
-    fn needs_periodic_report(&self, peer: NodeId) -> bool {
-        let info = self.peers.get(&peer).and_then(|peer| peer.info.as_ref());
-        let peer_has_log = info.is_some_and(|info| matches!(info.content, StoreContent::Log(_)));
-        !self.has_leader() || !peer_has_log
+    /// Returns the interval at which this node reports to the connected node `id`. It is short while
+    /// this node has no leader, or a configured peer has no log.
+    fn repeat_ms(&self, id: NodeId) -> u64 {
+        let has_log = |info: &NodeInfo| matches!(info.content, StoreContent::Log(_));
+        let is_settled = |peer: &Peer| self.has_leader() && peer.info.as_ref().is_some_and(has_log);
+        if self.connected_peer(id).is_none_or(is_settled) {
+            IDLE_REPEAT_MS
+        } else {
+            REPEAT_MS
+        }
     }
 
     fn has_leader(&self) -> bool {

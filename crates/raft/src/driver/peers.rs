@@ -161,8 +161,7 @@ impl<F: Files> Node<F> {
     }
 
     /// Notes the version that a peer reports, and passes the message on unless the peer is too old.
-    /// Every peer reports after each handshake, and repeats its report while it or this node has no
-    /// leader.
+    /// Every peer reports after each handshake.
     fn receive_bootstrap(&mut self, from: NodeId, run: Incarnation, message: bootstrap::Message) {
         if let bootstrap::Message::NodeInfo { info, .. } = &message {
             let version = info.statement.version;

@@ -72,6 +72,7 @@ impl Transport {
         let Some(peer) = self.peers.get_mut(&id) else {
             return Err(ProtocolError::PeerRejected(Rejection::NotAPeer(id)).into());
         };
+        peer.unanswered_since = None;
         let (subject, line) = match origin {
             Origin::Outgoing(_) => {
                 let link = &mut peer.outgoing[purpose as usize];

@@ -287,8 +287,11 @@ impl Transport {
 
     /// Extends all connection deadlines by `ms`, the time for which the process did not run (it was
     /// suspended, or starved of CPU). Data that arrived during that pause is thus read before any
-    /// connection times out.
+    /// connection times out. The pause also does not count as a time in which peers were silent.
     pub fn exclude_pause(&mut self, ms: u64) {
+        for peer in self.peers.values_mut() {
+            peer.unanswered_since = peer.unanswered_since.map(|at| at.plus(ms));
+        }
         let earliest = self.now.plus(ms + GRACE_MS);
         for slot in self.connections.slots() {
             let connection = self.connections.get_mut(slot);

@@ -24,6 +24,9 @@ pub(super) struct Peer {
     pub incoming: [Link; 2],
     /// The peer's incarnation (one run of its process) on its most recent connection to this node.
     caller: Option<Incarnation>,
+    /// When this node first wrote to the peer after the peer's last bytes had arrived. Pauses of
+    /// this process move the time forward.
+    pub unanswered_since: Option<NodeTime>,
 }
 
 /// The state of the connection with one peer, for one direction and one `Purpose`. It is kept
@@ -55,6 +58,7 @@ impl Peer {
             outgoing: [link(), link()],
             incoming: [link(), link()],
             caller: None,
+            unanswered_since: None,
         }
     }
 

@@ -178,6 +178,11 @@ impl Transport {
         let Some(bytes) = connection.read(&mut self.buffer[..limit])? else {
             return Ok(Next::Wait);
         };
+        if connection.is_open()
+            && let Some(peer) = connection.peer().and_then(|id| self.peers.get_mut(&id))
+        {
+            peer.unanswered_since = None;
+        }
         if !connection.is_closing() {
             self.receive_or_start_side_stream(slot, bytes)?;
         }

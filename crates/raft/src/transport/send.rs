@@ -110,7 +110,10 @@ impl Transport {
         let link = &mut peer.outgoing[outgoing.purpose() as usize];
         let connection = link.slot.and_then(|slot| self.connections.get_mut(slot));
         match connection.filter(|one| one.is_open()) {
-            Some(connection) => connection.push(outgoing).map_err(|_| SendError::Full),
+            Some(connection) => {
+                peer.unanswered_since.get_or_insert(self.now);
+                connection.push(outgoing).map_err(|_| SendError::Full)
+            }
             None => {
                 link.counters.dropped_messages += outgoing.count();
                 Err(SendError::NotConnected(to))

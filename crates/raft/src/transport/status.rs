@@ -82,6 +82,9 @@ pub struct PeerStatus {
     /// The connections that the peer opens to this node: first for Raft messages, then for
     /// proposals.
     pub incoming: [LinkStatus; 2],
+    /// For how long nothing has arrived from the peer since this node wrote to it. Pauses of this
+    /// process do not count.
+    pub unanswered_ms: u64,
 }
 
 /// Counters of the incoming connections from all hosts, whether or not they are peers.
@@ -134,6 +137,7 @@ impl Transport {
             addresses: Purpose::ALL.map(|purpose| peer.address.of(purpose)),
             outgoing: Purpose::ALL.map(outgoing),
             incoming: Purpose::ALL.map(incoming),
+            unanswered_ms: peer.unanswered_since.map_or(0, |at| self.now.since(at)),
         }
     }
 

@@ -45,6 +45,7 @@ fn peer(id: u64, is_up: bool) -> PeerStatus {
         addresses: [address, address],
         outgoing: [link(Purpose::Logs, false), link(Purpose::Proposals, false)],
         incoming: [link(Purpose::Logs, is_up), link(Purpose::Proposals, false)],
+        unanswered_ms: 0,
     }
 }
 

@@ -13,7 +13,7 @@ use crate::stick_table::replicated::ops::{HealthStatus, MemberConfig, Op};
 pub(super) const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(3);
 /// The time of silence after which the leader declares a node absent, so that the node's
 /// configuration is ignored. If only silent nodes still have a group, [`REGISTRATION_TIMEOUT`] applies.
-pub(crate) const ABSENCE_TIMEOUT: Duration = Duration::from_secs(60);
+const ABSENCE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns the operations that the leader must propose now:
 ///

@@ -433,23 +433,6 @@ fn a_wiped_initiator_creates_no_second_cluster_while_a_peer_has_the_first() {
 }
 
 #[test]
-fn nodes_with_a_leader_send_no_reports_by_themselves() {
-    let with_leader = LogInfo {
-        leader: Some(n(1)),
-        ..log(7, 3, 1)
-    };
-    let mut nodes = [
-        member(1, &[1, 2], with_leader),
-        member(2, &[1, 2], with_leader),
-    ];
-    connect_all(&mut nodes);
-    for node in &mut nodes {
-        node.tick(NodeTime(10 * REPEAT_MS));
-        assert_eq!(node.effects(), []);
-    }
-}
-
-#[test]
 fn the_initial_cluster_is_recovered_from_a_log_that_has_nothing_else() {
     use crate::durable::Recovered;
     use crate::entry::{Entry, Payload};

@@ -3,6 +3,7 @@
 mod automatic;
 mod encoding;
 mod manual;
+mod signs_of_life;
 mod simulation;
 mod world;
 

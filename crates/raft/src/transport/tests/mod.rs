@@ -7,5 +7,6 @@ mod network; // a test harness that runs several transports in one thread
 mod reconnecting; // tests of lost connections and configuration changes
 mod secrets; // tests of peer secrets
 mod side_streams; // tests of the encrypted byte streams that share the Raft ports
+mod silence; // tests of the time for which a peer has not answered
 mod traffic; // tests that everything sent is delivered
 mod units; // unit tests that need no second node
