@@ -441,6 +441,21 @@ fn a_waiting_client_leaves_a_missing_group_although_the_first_request_has_expire
 }
 
 #[test]
+fn an_expired_request_to_leave_is_no_failure_but_an_unanswered_lookup_is() {
+    let (mut world, _) = with_missing_server(0, 0);
+    let failures = |world: &World| world.hosts[0].node.stats().counts.failures;
+    let is_request = |op: &Op| matches!(op, Op::Leave { .. });
+    world.arrive(0, 0);
+    world.await_undelivered(is_request);
+    world.cut(0, FOREVER);
+    world.run(2_000);
+    assert!(!world.undelivered().iter().any(is_request));
+    assert_eq!(failures(&world), 0);
+    world.run(30_000);
+    assert!(failures(&world) > 0);
+}
+
+#[test]
 fn a_waiting_sender_leaves_a_missing_group_although_the_first_request_has_expired() {
     for seed in 0..3 {
         let mut world = with_distant_leader(seed);

@@ -219,8 +219,6 @@ impl Proposer {
     /// Queues an operation whose result nobody waits for, and drops it unless it reaches the leader
     /// within [`SOON_MS`]. This is for requests to move a client whose reason the log cannot test. A
     /// late one could move a client that another node has served meanwhile.
-    ///
-    /// If the log applies the operation but answers later than that, the proposal counts as failed.
     pub fn notify_soon(&self, op: Op) {
         if mutated!(SendsLateRequests) {
             return self.notify(op);
@@ -344,6 +342,8 @@ impl Proposer {
         result: Result<Bytes, ProposalError>,
     ) {
         let now = self.cx.runtime.running_time();
+        let has_expired = matches!(result, Err(ProposalError::TimedOut))
+            && matches!(purposes[..], [Purpose::Until(_), ..]);
         let answer = match result {
             Ok(bytes) => match BatchResult::decode(&bytes) {
                 Ok(answer) if answer.outcomes.len() == purposes.len() => Ok(answer),
@@ -363,6 +363,9 @@ impl Proposer {
                 }
                 self.propose_queued();
             }
+            // A request that passes its own short deadline is no failure. Nobody waits for it, and on
+            // slow disks the log often applies it all the same.
+            Err(_) if has_expired => {}
             // Do not propose again right after a failure. The next tick sends the operations that
             // must be repeated.
             Err(why) => {
