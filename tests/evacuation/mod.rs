@@ -1,5 +1,6 @@
 //! `tcpffee evacuate`: open connections follow their virtual IP to another node.
 
+mod drains; // `drain_timeout` of moved connections
 mod failures; // with the test in keepalived's place, to stop at each step
 mod far; // a link with delay and loss
 mod foresight; // before a move, and after the return

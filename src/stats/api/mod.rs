@@ -24,7 +24,7 @@ pub mod handover; // passes the counters to the new process in an upgrade
 pub mod health; // serves /api/v1/health
 pub mod healthchecks; // serves /api/v1/healthchecks
 mod hosts; // finds the groups that share a server
-mod milestones; // when this node finished its start, and became the leader
+mod milestones; // when this node finished its start
 pub mod overview; // serves /api/v1/
 pub mod peers; // serves /api/v1/peers
 pub mod process; // the field `process` of /api/v1/: memory, descriptors, CPU time

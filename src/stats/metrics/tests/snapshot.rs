@@ -293,6 +293,7 @@ fn raft_group() -> RaftGroup {
         belongs: true,
         votes: true,
         connected: number == 1,
+        hung: false,
         matched: None,
         applied: None,
         lag,

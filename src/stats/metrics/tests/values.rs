@@ -236,6 +236,19 @@ fn every_metric_has_its_own_value() {
 }
 
 #[test]
+fn a_hung_member_does_not_count_as_connected() {
+    for (is_hung, expected) in [(false, 1.0), (true, 0.0)] {
+        let mut snapshot = snapshot();
+        let member = &mut snapshot.raft.stick_table.as_mut().unwrap().members[1];
+        (member.connected, member.hung) = (true, is_hung);
+        let labels = [("raft", "stick_table"), ("member", "02:00:00:00:00:02")];
+        let exposition = Exposition::parse(&snapshot.to_text());
+        let value = exposition.value("tcpffee_raft_member_connected", &labels);
+        assert_eq!(value, Some(expected));
+    }
+}
+
+#[test]
 fn every_metric_of_a_cluster_has_its_own_value() {
     let exposition = Exposition::parse(&snapshot().to_text());
     let raft = ("raft", "stick_table");
