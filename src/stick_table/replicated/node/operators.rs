@@ -298,7 +298,8 @@ impl Operators {
         let mut ops = if is_disabled {
             Vec::new()
         } else {
-            self.cx.leave_dead_group(key, version, from)
+            let reason = self.cx.reason_to_leave_dead(from);
+            reason.ops(&self.cx.replica, key, version)
         };
         let key = key.clone();
         ops.push(Op::FailOver { key, version, to });

@@ -25,6 +25,7 @@ use crate::util::locks::Lock;
 use super::Node;
 use super::context::Context;
 use super::gathering::Gathering;
+use super::leaving::LeaveReason;
 use super::records::{LookupKind, Waiter};
 use super::reports::Report;
 use super::stats::{Latency, count};
@@ -44,8 +45,6 @@ const MAX_BATCH_KEY_BYTES: usize = 256 * 1024;
 /// The time after which an unanswered batch fails. Connections that wait for the batch usually time
 /// out earlier.
 const PROPOSAL_TIMEOUT_MS: u64 = 30_000;
-/// How long a node tries to deliver an operation that [`Proposer::notify_soon`] has queued.
-const SOON_MS: u64 = 1_000;
 
 /// The polling interval while an operator's command or a shutdown waits for the log.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -216,15 +215,19 @@ impl Proposer {
         self.push(QueuedOp { op, purpose });
     }
 
-    /// Queues an operation whose result nobody waits for, and drops it unless it reaches the leader
-    /// within [`SOON_MS`]. This is for requests to move a client whose reason the log cannot test. A
-    /// late one could move a client that another node has served meanwhile.
-    pub fn notify_soon(&self, op: Op) {
-        if mutated!(SendsLateRequests) {
-            return self.notify(op);
+    /// Queues a request to let the stick with this `key` and `version` leave its group. Nobody waits
+    /// for the result: the connection's next lookup shows it.
+    pub fn request_leave(&self, key: &Key, version: Index, reason: LeaveReason) {
+        let purpose = || match reason.deadline_ms() {
+            Some(ms) if !mutated!(SendsLateRequests) => {
+                Purpose::Until(self.cx.runtime.boot_time().plus(ms))
+            }
+            _ => Purpose::Notice,
+        };
+        for op in reason.ops(&self.cx.replica, key, version) {
+            let purpose = purpose();
+            self.push(QueuedOp { op, purpose });
         }
-        let purpose = Purpose::Until(self.cx.runtime.boot_time().plus(SOON_MS));
-        self.push(QueuedOp { op, purpose });
     }
 
     pub fn is_under_load(&self) -> bool {

@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use tcpffee_raft::ids::{Index, LogTime};
+use tcpffee_raft::ids::Index;
 
 use super::resets::{self, Resets};
 use super::{LastResort, may_regroup};
@@ -15,9 +15,9 @@ use crate::net::address::Port;
 use crate::stick_table::Route;
 use crate::stick_table::replicated::entry::EntryState;
 use crate::stick_table::replicated::node::context::Context;
+use crate::stick_table::replicated::node::leaving::LeaveReason;
 use crate::stick_table::replicated::node::proposals::Proposer;
 use crate::stick_table::replicated::node::records::{Hold, Records};
-use crate::stick_table::replicated::ops::Op;
 use crate::stick_table::replicated::replica::{HELD, ReplicaEntry};
 use crate::stick_table::{
     Client, ClientIp, Key, KeyRef, Refusal, awaits_first_checks, candidates_for,
@@ -183,7 +183,8 @@ impl DifferingFiles {
             (Some(seen), Some(to)) if !agreed.is_usable(seen.group) => {
                 // Remove the stick first, because open connections must not keep a client at a
                 // Disabled group.
-                self.leave(key, seen.version, true);
+                self.proposer
+                    .request_leave(&key.to_key(), seen.version, LeaveReason::Disabled);
                 LookupPlan::Place(to)
             }
             (Some(seen), Some(to)) => {
@@ -221,26 +222,13 @@ impl DifferingFiles {
         if !self.untie_connections(key, seen.version) {
             return LookupPlan::Defer;
         }
-        if seen.expires == HELD || seen.made_by.is_some() {
-            self.proposer.notify_soon(Op::Release {
-                key: key.to_key(),
-                version: seen.version,
-                activity: LogTime(0),
-            });
-        }
-        if unshared.is_none() {
-            self.leave(key, seen.version, false);
-        }
+        let reason = LeaveReason::MissingHere {
+            is_in_use: seen.expires == HELD || seen.made_by.is_some(),
+            is_placed_next: unshared.is_some(),
+        };
+        self.proposer
+            .request_leave(&key.to_key(), seen.version, reason);
         unshared.map_or(LookupPlan::Assign, LookupPlan::Place)
-    }
-
-    fn leave(&self, key: KeyRef<'_>, version: Index, at_once: bool) {
-        let key = key.to_key();
-        self.proposer.notify_soon(Op::Leave {
-            key,
-            version,
-            at_once,
-        });
     }
 
     /// Lets this node's connections continue without the stick, so that they no longer tie the client

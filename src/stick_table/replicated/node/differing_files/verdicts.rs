@@ -6,11 +6,10 @@
 //! clients at a dead server. Each node uses its own copy of that verdict instead.
 
 use crate::groups::{Status, StickId};
-use crate::stick_table::Key;
 use crate::stick_table::replicated::agreed::Agreed;
 use crate::stick_table::replicated::node::context::Context;
-use crate::stick_table::replicated::ops::{HealthStatus, MemberConfig, Op};
-use tcpffee_raft::ids::Index;
+use crate::stick_table::replicated::node::leaving::LeaveReason;
+use crate::stick_table::replicated::ops::{HealthStatus, MemberConfig};
 
 /// Returns whether a node must report `group`, which the vote has disabled, as Disabled in its
 /// configuration. `stated` is the node's configuration in the log. When the files agree again, the
@@ -57,20 +56,13 @@ impl Context {
             && !mutated!(IgnoresVotesOnMissingGroups)
     }
 
-    /// Returns the operations that let a client without connections leave its dead `group`.
-    pub(in super::super) fn leave_dead_group(
-        &self,
-        key: &Key,
-        version: Index,
-        group: StickId,
-    ) -> Vec<Op> {
+    /// Returns the reason with which a client without connections can leave its dead `group`. The log
+    /// ignores `Op::Unreached` for a missing group.
+    pub(in super::super) fn reason_to_leave_dead(&self, group: StickId) -> LeaveReason {
         if self.is_missing_and_dead(group) {
-            // The log ignores `Op::Unreached` for a missing group.
-            return self.leave_if_idle(key, version);
+            LeaveReason::DeadAndMissing
+        } else {
+            LeaveReason::Dead
         }
-        vec![Op::Unreached {
-            key: key.clone(),
-            version,
-        }]
     }
 }

@@ -5,6 +5,7 @@
 //! deferred, and a later tick sends it again.
 
 mod hang_ups; // gives up a new stick whose server hangs up
+mod known_client; // decides whether a known client leaves a group that it cannot use
 mod reassign; // finds another group for a connection that cannot use its group
 mod retries; // defers lookups, and later sends them again or answers them without the log
 

@@ -23,7 +23,9 @@ use crate::stick_table::{
 };
 
 use super::Lookups;
+use super::known_client::{Fate, KnownClient};
 use crate::stick_table::replicated::node::Phase;
+use crate::stick_table::replicated::node::leaving::LeaveReason;
 use crate::stick_table::replicated::node::proposals::{Purpose, QueuedOp};
 use crate::stick_table::replicated::node::records::{Hold, LocalEntry, LookupKind, Shard, Waiter};
 
@@ -61,52 +63,19 @@ impl Lookups {
                 .choose(None, ask.groups, ask.port, key.as_ref(), tried, ask.now)
         });
         let Some(to) = next.flatten().map(|it| it.stick_id) else {
-            let may_leave = refused && self.may_leave(entry, key.as_ref(), ask, tried);
-            let has_lost_server = may_leave && self.cx.is_dead(failed);
-            // Stop if a lookup has led back to a group that was tried.
-            let is_overdue = may_leave
-                && !has_led_back(tried, failed)
-                && self.is_overdue(&shard, entry, key.as_ref());
-            let version = entry.version;
-            // Check whether the client has a new group already, because another node may have found
-            // the server dead first.
-            let seen = self.cx.replica.stick(key.as_ref());
-            let has_left =
-                seen.is_some_and(|it| it.version > version && !tried.contains(&it.group));
+            let (version, seen) = (entry.version, self.cx.replica.stick(key.as_ref()));
+            let client = KnownClient {
+                is_refused: refused,
+                is_server_dead: self.cx.is_dead(failed),
+                is_overdue: self.is_overdue(&shard, entry, key.as_ref()),
+                was_led_back: has_led_back(tried, failed),
+                has_new_group: seen
+                    .is_some_and(|it| it.version > version && !tried.contains(&it.group)),
+            };
+            let fate = client.judge(|| self.may_leave(entry, key.as_ref(), ask, tried));
             self.leave(&mut shard, answer.stick);
             drop(shard);
-            return if has_lost_server {
-                for op in self.cx.leave_dead_group(&key, version, failed) {
-                    match op {
-                        // The log tests whether the server is still dead.
-                        Op::Unreached { .. } => self.proposer.notify(op),
-                        _ => self.proposer.notify_soon(op),
-                    }
-                }
-                self.ask_for_another(ask, key.as_ref())
-            } else if is_overdue {
-                // Name the next group, because a server that is still Up could be proposed again.
-                let (groups, port) = (ask.groups, ask.port);
-                let to = self
-                    .balancer
-                    .choose(None, groups, port, key.as_ref(), tried, ask.now);
-                let ask = RouteRequest {
-                    slot_in: to.map(|it| it.stick_id),
-                    ..*ask
-                };
-                for op in self.cx.leave_if_idle(&key, version) {
-                    self.proposer.notify_soon(op);
-                }
-                self.ask_for_another(&ask, key.as_ref())
-            } else if refused && has_left && self.cx.is_dead(failed) {
-                self.ask_again(ask)
-            } else {
-                if self.cx.is_dead(failed) {
-                    self.differing_files
-                        .note_route(ask.groups, (key.ip, ask.port), keeps_group);
-                }
-                keeps_group
-            };
+            return self.route_known(ask, (&key, version), (failed, tried), fate);
         };
         if entry.is_placed {
             // Give the stick up, and look the client up again with `to` as its preferred group. Stop
@@ -142,6 +111,42 @@ impl Lookups {
         });
         self.proposer.propose_queued();
         Route::Wait
+    }
+
+    /// Carries out the `fate` of a known client whose connection cannot use the group `failed`.
+    fn route_known(
+        &self,
+        ask: &RouteRequest<'_>,
+        (key, version): (&Key, Index),
+        (failed, tried): (StickId, &[StickId]),
+        fate: Fate,
+    ) -> Route {
+        match fate {
+            Fate::Dead => {
+                let reason = self.cx.reason_to_leave_dead(failed);
+                self.proposer.request_leave(key, version, reason);
+                self.ask_for_another(ask, key.as_ref())
+            }
+            Fate::Overdue => {
+                // Name the next group, because a server that is still Up could be proposed again.
+                let to =
+                    self.balancer
+                        .choose(None, ask.groups, ask.port, key.as_ref(), tried, ask.now);
+                let slot_in = to.map(|it| it.stick_id);
+                self.proposer
+                    .request_leave(key, version, LeaveReason::Overdue);
+                self.ask_for_another(&RouteRequest { slot_in, ..*ask }, key.as_ref())
+            }
+            Fate::AlreadyMoved => self.ask_again(ask),
+            Fate::Stays => {
+                let route = Route::Refuse(Refusal::ConnectFailed);
+                if self.cx.is_dead(failed) {
+                    self.differing_files
+                        .note_route(ask.groups, (key.ip, ask.port), route);
+                }
+                route
+            }
+        }
     }
 
     /// Returns whether a known client can get another group, if it has a reason to leave. All of
@@ -216,13 +221,8 @@ impl Lookups {
                 && is_outranked(ask.groups, group, ask.port, key, ask.now)
                 && (at_once || is_idle()));
         leaves.then(|| {
-            // This request has no short deadline. The log tests whether a preferred group still takes
-            // clients, and a dropped request would send the connection to an address that has left DNS.
-            self.proposer.notify(Op::Leave {
-                key: key.to_key(),
-                version,
-                at_once,
-            });
+            let reason = LeaveReason::Outranked { at_once };
+            self.proposer.request_leave(&key.to_key(), version, reason);
             self.ask_for_another(ask, key)
         })
     }
