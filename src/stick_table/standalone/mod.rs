@@ -42,6 +42,7 @@ use super::balance::Balancer;
 use super::candidates::{awaits_first_checks, kept_group};
 use super::counts::{Counts, GroupCounts};
 use super::listing::{ListedEntry, Moment, Shard as _, Sharded};
+use super::route::HangUpEffect;
 use super::store::{KeyHasher, SHARDS, StoredEntry, shard_of};
 use super::{
     Client, ClientIp, EntryRef, Expirations, HangUp, KeyRef, Refusal, RouteRequest, Silence, Stale,
@@ -623,14 +624,13 @@ impl StickTable for Table {
             return false;
         };
         let flags = &mut shard.store[slot].flags;
-        let is_new = flags.has(Flags::UNPROVEN)
-            || (hang_up == HangUp::Failure && flags.has(Flags::TOLERATED));
-        if !is_new {
-            return false;
-        }
-        if hang_up == HangUp::Confirmation {
-            flags.set(Flags::TOLERATED, true);
-            return false;
+        match hang_up.effect(flags.has(Flags::UNPROVEN), || flags.has(Flags::TOLERATED)) {
+            HangUpEffect::Keep => return false,
+            HangUpEffect::Tolerate => {
+                flags.set(Flags::TOLERATED, true);
+                return false;
+            }
+            HangUpEffect::GiveUp => {}
         }
         let (now, stick) = (shard.advance(now), &shard.store[slot]);
         if stick.open + stick.connecting == 1 {

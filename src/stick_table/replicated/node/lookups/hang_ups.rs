@@ -8,6 +8,7 @@ use super::Lookups;
 use crate::stick_table::replicated::node::proposals::{Purpose, QueuedOp};
 use crate::stick_table::replicated::node::records::{LocalEntry, Shard};
 use crate::stick_table::replicated::ops::Op;
+use crate::stick_table::route::HangUpEffect;
 use crate::stick_table::{EntryRef, HangUp, KeyRef};
 
 impl Lookups {
@@ -16,14 +17,14 @@ impl Lookups {
     pub fn hung_up(&self, stick: EntryRef, hang_up: HangUp) -> Option<()> {
         let mut shard = self.records.shard_of(stick)?;
         let (key, entry) = shard.referenced(stick)?;
-        let is_new = entry.is_unproven
-            || (hang_up == HangUp::Failure && self.is_tolerated(&shard, key.as_ref(), entry));
-        if !is_new {
+        let is_tolerated = || self.is_tolerated(&shard, key.as_ref(), entry);
+        let effect = hang_up.effect(entry.is_unproven, is_tolerated);
+        if effect == HangUpEffect::Keep {
             return None;
         }
         let (key, is_awaited) = (key.clone(), self.has_pending_lookup(&shard, stick.slot));
         let entry = shard.referenced_mut(stick)?;
-        if hang_up == HangUp::Confirmation {
+        if effect == HangUpEffect::Tolerate {
             entry.is_tolerated = true;
             self.proposer.notify(Op::tolerated(key, entry.version));
             return None;
