@@ -10,6 +10,7 @@ use super::files::{File, Server};
 use super::mutation::{self, Mutation};
 use super::odds::{CALM, Odds};
 use super::outages::{FOREVER, await_rejoin};
+use super::retries::stays_after_late_request;
 use super::servers::Outage;
 use super::world::World;
 use super::{assert_no_violation, seeds};
@@ -383,19 +384,6 @@ fn with_missing_server(seed: u64, lacking: usize) -> (World, Server) {
     (world, server)
 }
 
-/// Cuts node 0 off just as it asks to move client 0 from `server`, which works from then on. Returns
-/// whether the client stays there while it uses node 1.
-fn stays_after_late_request(mut world: World, server: Server) -> bool {
-    world.arrive(0, 0);
-    world.await_undelivered(|it| matches!(it, Op::Leave { .. }));
-    world.cut(0, 7_000);
-    world.set_outage(server, Outage::default());
-    (0..24).all(|_| {
-        world.run(500);
-        world.visit(1, 0) == Some(server)
-    })
-}
-
 /// Asserts that `stays` holds for each seed, and only because late requests are dropped.
 fn assert_stays_by_deadline(stays: fn(u64) -> bool) {
     for seed in 0..3 {
@@ -417,7 +405,7 @@ fn a_late_request_does_not_move_a_client_from_a_missing_group_that_is_back() {
         };
         world.set_outage(server, outage);
         world.run(LEAVE_MS);
-        stays_after_late_request(world, server)
+        stays_after_late_request(world, 0, server)
     });
 }
 
@@ -425,7 +413,7 @@ fn a_late_request_does_not_move_a_client_from_a_missing_group_that_is_back() {
 fn a_late_request_does_not_move_a_client_from_a_group_that_the_sender_lacks() {
     assert_stays_by_deadline(|seed| {
         let (world, server) = with_missing_server(seed, 0);
-        stays_after_late_request(world, server)
+        stays_after_late_request(world, 0, server)
     });
 }
 

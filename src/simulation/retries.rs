@@ -53,6 +53,19 @@ fn retry(world: &mut World, pause_ms: u64, lasts_ms: u64) -> Option<Server> {
     None
 }
 
+/// Cuts node 0 off just as it asks to move `client` from `server`, which works from then on. Returns
+/// whether the client stays there while it uses node 1.
+pub fn stays_after_late_request(mut world: World, client: u32, server: Server) -> bool {
+    world.arrive(0, client);
+    world.await_undelivered(|it| matches!(it, Op::Leave { .. }));
+    world.cut(0, 7_000);
+    world.set_outage(server, Outage::default());
+    (0..24).all(|_| {
+        world.run(500);
+        world.visit(1, client) == Some(server)
+    })
+}
+
 pub fn after_retries(seed: u64) -> World {
     let mut rng = Rng::new(seed);
     let odds = Odds {
@@ -139,13 +152,9 @@ fn a_node_that_returns_does_not_move_a_client_that_was_served_meanwhile() {
         stop(&mut world, server, true);
         assert_eq!(retry(&mut world, 400, EXPIRATION_MS - 500), None);
         world.run(2_000);
-        world.arrive(0, CLIENT);
-        world.await_undelivered(|it| matches!(it, Op::Leave { .. }));
-        world.cut(0, 7_000);
-        world.set_outage(server, Outage::default());
-        for _ in 0..24 {
-            world.run(500);
-            assert_eq!(world.visit(1, CLIENT), Some(server), "seed {seed}");
-        }
+        assert!(
+            stays_after_late_request(world, CLIENT, server),
+            "seed {seed}"
+        );
     }
 }

@@ -5,7 +5,7 @@ use tcpffee_test_support::rng::Rng;
 
 use super::odds::{CALM, Odds, STORMY};
 use super::world::World;
-use super::{assert_no_violation, seeds};
+use super::{SEEDS, assert_no_violation, seeds};
 use crate::config::NoQuorum;
 use crate::stick_table::replicated::ops::Op;
 
@@ -202,8 +202,9 @@ fn assert_kept(odds: Odds) {
         "{unsettled} unsettled of {visits}"
     );
     assert!(visits > 500 * seeds().count(), "{visits} connections only");
+    // About 0.45 connections are refused for each that is served, but single seeds differ widely.
     assert!(
-        (refused as usize) < visits,
+        (refused as usize) < visits * 7 / 10 || (worlds as u64) < SEEDS,
         "{refused} refused, {visits} served"
     );
 }

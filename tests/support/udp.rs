@@ -141,9 +141,9 @@ impl UdpClient {
         self.0
             .set_read_timeout(Some(Duration::from_millis(200)))
             .unwrap();
-        let answer = self.0.send(WHO).ok().and_then(|_| receive(&self.0));
+        let answer = self.0.send(WHO).ok().and_then(|_| self.try_receive());
         self.0.set_read_timeout(Some(PATIENCE)).unwrap();
-        answer.map(|(_, name)| String::from_utf8(name).unwrap())
+        answer.map(|name| String::from_utf8(name).unwrap())
     }
 }
 
