@@ -120,7 +120,8 @@ impl View {
         })
     }
 
-    /// Completes the `machine` of `--host` with the addresses that its name has as a target.
+    /// Adds addresses to the `machine` of `--host`: if groups have the machine's host name as a
+    /// target, the machine gets the addresses to which that name has resolved.
     ///
     /// # Errors
     /// The machine has neither a group nor a session.

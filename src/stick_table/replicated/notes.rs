@@ -55,8 +55,9 @@ impl LocalNotes {
         self.set_credit(0);
     }
 
-    /// Returns when a stick that `expires` would have expired without lookups, rounded up to a step. If
-    /// that was before the latest lookup, the result is only certain to be no later than that lookup.
+    /// Returns when a stick that `expires` would have expired without lookups, rounded up to a step.
+    /// The credit covers only one lifetime. So if the true time lies before the latest lookup, the
+    /// result can be any time from the true one up to that lookup. The stick is overdue either way.
     pub fn expiry_without_lookups(self, expires: LogTime, lifetime_ms: u64) -> LogTime {
         let step_ms = step_ms(lifetime_ms);
         let step = (expires.0 / step_ms).saturating_sub(self.credit().into());

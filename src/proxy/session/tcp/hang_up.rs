@@ -98,8 +98,9 @@ impl Session<Tcp> {
         targets.any(|it| it.state.misses.has_answered.load(Ordering::Relaxed))
     }
 
-    /// Returns whether every other first choice for this client has hung up since it last served. A
-    /// service's only server proves nothing.
+    /// Returns whether all other groups that this client could get as a new client have hung up since
+    /// they last served a connection. Returns `false` if there is no other group, because one server's
+    /// hang-up does not show that the service confirms by closing.
     fn do_all_others_hang_up(&self) -> bool {
         let (port, own) = (self.listened(), self.assignment.map(|it| it.group));
         let mut others = first_choice(&self.view.groups, port, self.key());

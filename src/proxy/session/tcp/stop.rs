@@ -33,8 +33,9 @@ impl Session<Tcp> {
         Ok(())
     }
 
-    /// Returns whether the socket of `receiver` has taken all of a finished stream. An empty stream
-    /// does not count: a reset cannot harm it, and tells `receiver` that its own stream is cut.
+    /// Returns whether the other side has finished its stream, and the socket of `receiver` has taken
+    /// all of its bytes. Returns `false` if that stream was empty: a reset then costs `receiver` no
+    /// bytes, and shows that the data which `receiver` is sending will not arrive.
     pub(super) fn has_written_all_to(&self, receiver: Side) -> bool {
         let direction = match receiver {
             Side::Client => &self.transport.to_client,
