@@ -16,7 +16,7 @@ use crate::stick_table::replicated::ops::Op;
 
 const CLIENT: u32 = 100;
 const EXPIRATION_MS: u64 = 6_000;
-/// The time for the rounding of the replica's note, for the idle check, and for the log's answers.
+/// The time for the rounding of the replica's hint, for the idle check, and for the log's answers.
 const SLACK_MS: u64 = 1_000;
 const ODDS: Odds = Odds {
     expiration: EXPIRATION_MS / 1_000,

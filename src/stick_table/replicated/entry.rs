@@ -7,7 +7,7 @@ use tcpffee_raft::ids::{Index, LogTime};
 use crate::groups::StickId;
 use crate::stick_table::listing::{ListedEntry, Moment};
 use crate::stick_table::replicated::capability::Capability;
-use crate::stick_table::replicated::notes::LocalNotes;
+use crate::stick_table::replicated::hints::LocalHints;
 use crate::stick_table::store::StoredEntry;
 use crate::stick_table::{ClientIp, KeyRef, Visits};
 
@@ -83,7 +83,7 @@ pub(in crate::stick_table) struct Entry {
     /// as the number of its bit in `nodes`. That bit is always set, and no other member may move
     /// the stick to another group. Afterwards, only the value [`USE_UNKNOWN`] has a meaning.
     pub maker: u8,
-    pub notes: LocalNotes,
+    pub hints: LocalHints,
 }
 
 const _: () = assert!(size_of::<Entry>() == 80);
@@ -102,7 +102,7 @@ impl StoredEntry for Entry {
             state: EntryState::Free,
             visits: Visits::Regular,
             maker: 0,
-            notes: LocalNotes::default(),
+            hints: LocalHints::default(),
         }
     }
 
@@ -210,13 +210,13 @@ impl Entry {
     /// Keeps the stick at least until `until`, because of traffic or an operator's command.
     pub fn keep_until(&mut self, until: LogTime) {
         self.expires = self.expires.max(until);
-        self.notes.clear_credit();
+        self.hints.clear_credit();
     }
 
     /// Works like [`Entry::extend`] for a lookup. The connect may fail, so a lookup is no traffic.
     pub fn extend_for_lookup(&mut self, now: LogTime, lifetime_ms: u64) {
         let until = self.expires.max(after(now, lifetime_ms));
-        self.notes.add_credit(self.expires, until, lifetime_ms);
+        self.hints.add_credit(self.expires, until, lifetime_ms);
         self.expires = until;
     }
 
@@ -252,7 +252,7 @@ impl Entry {
     pub fn note_exchange(&mut self) {
         self.note_answer();
         self.visits = self.visits.exchanged();
-        self.notes.set_tolerated(false);
+        self.hints.set_tolerated(false);
         self.cancel_eviction();
     }
 
@@ -260,7 +260,7 @@ impl Entry {
     pub fn note_tolerated(&mut self) {
         self.note_answer();
         if !self.is_just_served() {
-            self.notes.set_tolerated(true);
+            self.hints.set_tolerated(true);
         }
     }
 

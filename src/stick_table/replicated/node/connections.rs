@@ -124,8 +124,8 @@ impl Connections {
         shard.update_placed(slot);
         let entry = shard.entry_mut(slot)?;
         entry.is_movable = false;
-        entry.is_renewed_by_lookup |= seen.notes.has_credit();
-        entry.is_tolerated |= seen.notes.is_tolerated() && !entry.has_exchanged;
+        entry.is_renewed_by_lookup |= seen.hints.has_credit();
+        entry.is_tolerated |= seen.hints.is_tolerated() && !entry.has_exchanged;
         entry.known_at = entry.known_at.max(applied);
         let visits = if seen.returned {
             Visits::Regular

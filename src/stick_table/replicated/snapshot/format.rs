@@ -335,7 +335,7 @@ fn get_entry(reader: &mut Reader<'_>, members: u64, format: u8) -> Result<Entry>
         state,
         visits,
         maker,
-        notes: Default::default(),
+        hints: Default::default(),
     };
     let is_of_members = entry.nodes & !members == 0;
     let has_maker = u32::from(maker) < u64::BITS && entry.nodes & 1 << maker != 0;

@@ -11,7 +11,7 @@ use super::write::next_number;
 use crate::stick_table::Counts;
 use crate::stick_table::listing::{Shard as _, Sharded};
 use crate::stick_table::replicated::entry::Entry;
-use crate::stick_table::replicated::notes::LocalNotes;
+use crate::stick_table::replicated::hints::LocalHints;
 use crate::stick_table::replicated::ops::{OLDEST_VERSION, VERSION};
 use crate::stick_table::replicated::state::TableState;
 use crate::stick_table::replicated::state::entries::Entries;
@@ -67,7 +67,7 @@ impl TableState {
         }
         let restored = self.restored;
         self.entries.for_each(|entries, shard, at, slot| {
-            if shard.entry(slot).notes.restore_tag() != restored {
+            if shard.entry(slot).hints.restore_tag() != restored {
                 entries.remove(shard, at, slot);
             }
         });
@@ -111,7 +111,7 @@ impl TableState {
 /// Adds a stick from a snapshot, replacing an older stick with the same key. `restored` tags the
 /// stick as coming from this snapshot.
 fn restore_entry(entries: &mut Entries, mut entry: Entry, restored: u8) -> io::Result<()> {
-    entry.notes = LocalNotes::restored_by(restored);
+    entry.hints = LocalHints::restored_by(restored);
     let replica = Arc::clone(&entries.replica);
     let ip_hash = replica.hasher.ip(entry.ip);
     let at = shard_of(ip_hash);
@@ -121,7 +121,7 @@ fn restore_entry(entries: &mut Entries, mut entry: Entry, restored: u8) -> io::R
         None => {
             entries.insert(&mut shard, at, ip_hash, entry);
         }
-        Some(slot) if shard.entry(slot).notes.restore_tag() == restored => {
+        Some(slot) if shard.entry(slot).hints.restore_tag() == restored => {
             return Err(disorder("two entries have the same key"));
         }
         Some(slot) => entries.change(&mut shard, at, slot, |before| *before = entry),

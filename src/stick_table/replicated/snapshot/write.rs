@@ -151,7 +151,7 @@ impl Seed {
             state: EntryState::Active,
             visits: Visits::Regular,
             maker: 0,
-            notes: Default::default(),
+            hints: Default::default(),
         }
     }
 }

@@ -86,7 +86,7 @@ impl TableState {
                     claimed.visits.max(entry.visits)
                 };
                 if claimed.visits >= Visits::Once {
-                    entry.notes.set_tolerated(false);
+                    entry.hints.set_tolerated(false);
                 }
                 entry.activate();
                 entry.cancel_idle_check();
@@ -98,7 +98,7 @@ impl TableState {
                     entry.keep_until(claimed.expires);
                 } else {
                     (entry.expires, entry.maker) = (claimed.expires, claimed.maker);
-                    entry.notes.clear_credit();
+                    entry.hints.clear_credit();
                 }
             });
         } else if self.replaces(claim, entry, is_contested, now) {

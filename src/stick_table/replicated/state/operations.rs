@@ -14,7 +14,7 @@ use crate::groups::StickId;
 use crate::stick_table::listing::{ListedEntry, Shard as _, Sharded};
 use crate::stick_table::replicated::capability::Capability;
 use crate::stick_table::replicated::entry::{Entry, EntryState, after, pause_before};
-use crate::stick_table::replicated::notes::LocalNotes;
+use crate::stick_table::replicated::hints::LocalHints;
 use crate::stick_table::replicated::ops::{AssignedEntry, ClientKey, Outcome, StickTableFull};
 use crate::stick_table::replicated::shard::Shard;
 use crate::stick_table::store::shard_of;
@@ -212,7 +212,7 @@ impl TableState {
             state: EntryState::Provisional,
             visits,
             maker: sender.slot,
-            notes: LocalNotes::default(),
+            hints: LocalHints::default(),
         }
     }
 

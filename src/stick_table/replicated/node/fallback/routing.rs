@@ -55,7 +55,7 @@ impl Fallback {
             let known = seen.and_then(|seen| self.replace_seen(&mut shard, key, seen));
             if let Some((group, visits)) = known {
                 table.add_known(key, group, visits, request.now);
-                if seen.is_some_and(|it| it.notes.is_tolerated()) {
+                if seen.is_some_and(|it| it.hints.is_tolerated()) {
                     table.mark_as_tolerated(key);
                 }
             }

@@ -51,13 +51,13 @@ impl Lookups {
         Some(())
     }
 
-    /// Returns whether the replica notes the stick as tolerated, and lacks no exchange on this node.
+    /// Returns whether the replica's hints mark the stick as tolerated, and lack no exchange on this node.
     fn is_tolerated(&self, shard: &Shard, key: KeyRef<'_>, entry: &LocalEntry) -> bool {
         let replica = &self.cx.replica;
         !entry.has_exchanged
             && shard.has_own_changes(replica.applied())
             && replica
                 .stick(key)
-                .is_some_and(|it| it.version == entry.version && it.notes.is_tolerated())
+                .is_some_and(|it| it.version == entry.version && it.hints.is_tolerated())
     }
 }

@@ -76,8 +76,8 @@ pub(in super::super) struct LocalEntry {
     pub is_renewed_by_lookup: bool,
     /// Whether the stick is new, and no connection has ended here except by a hang-up.
     pub is_unproven: bool,
-    /// Whether the replicas may note the stick as kept despite a hang-up. The next exchange must be
-    /// reported, which ends that note.
+    /// Whether the replicas' hints may mark the stick as kept despite a hang-up. The next exchange must be
+    /// reported, which clears that mark.
     pub is_tolerated: bool,
     /// Whether a connection that has carried data in both directions has ended here.
     pub has_exchanged: bool,

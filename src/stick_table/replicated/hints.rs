@@ -1,12 +1,12 @@
-//! A replica's local notes about a stick. They follow from the log, but are in no snapshot, so replicas
-//! can differ in them. **No operation's outcome may depend on a note.** A node only uses its notes to
-//! decide what it proposes, and a missing note keeps the client in its group.
+//! A replica's local hints about a stick. They follow from the log, but are in no snapshot, so replicas
+//! can differ in them. **No operation's outcome may depend on a hint.** A node only uses its hints to
+//! decide what it proposes, and a missing hint keeps the client in its group.
 
 use tcpffee_raft::ids::LogTime;
 
-/// The notes about one stick. They share the one byte that a stick has to spare.
+/// The hints about one stick. They share the one byte that a stick has to spare.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct LocalNotes(u8);
+pub(crate) struct LocalHints(u8);
 
 /// The bits for the tag of a snapshot restore.
 const RESTORE_TAG: u8 = 0b011;
@@ -16,10 +16,10 @@ const TOLERATED: u8 = 0b100;
 const CREDIT_SHIFT: u32 = 3;
 const MAX_CREDIT: u8 = u8::MAX >> CREDIT_SHIFT;
 
-impl LocalNotes {
-    /// Returns the notes of a stick that the snapshot restore with this `tag` (1 or 2) has written.
-    pub fn restored_by(tag: u8) -> LocalNotes {
-        LocalNotes(tag & RESTORE_TAG)
+impl LocalHints {
+    /// Returns the hints of a stick that the snapshot restore with this `tag` (1 or 2) has written.
+    pub fn restored_by(tag: u8) -> LocalHints {
+        LocalHints(tag & RESTORE_TAG)
     }
 
     /// Returns the tag of the snapshot restore that wrote the stick, or 0 if the log created it. A
@@ -38,7 +38,7 @@ impl LocalNotes {
         self.0 = (self.0 & !TOLERATED) | if is_tolerated { TOLERATED } else { 0 };
     }
 
-    /// Notes that a lookup has postponed the stick's expiry from `before` to `after`. The credit counts
+    /// Records that a lookup has postponed the stick's expiry from `before` to `after`. The credit counts
     /// the boundaries of steps between the two, so that many small renewals lose nothing to rounding.
     pub fn add_credit(&mut self, before: LogTime, after: LogTime, lifetime_ms: u64) {
         let step_ms = step_ms(lifetime_ms);
@@ -86,37 +86,37 @@ mod tests {
     fn the_expiry_without_lookups_is_never_early_and_at_most_one_step_late() {
         for lifetime in [7, 1_000, 300_001] {
             for pause in [1, lifetime / 7, lifetime / 2 + 1, lifetime - 1] {
-                let (traffic, mut notes) = (12_345, LocalNotes::default());
+                let (traffic, mut hints) = (12_345, LocalHints::default());
                 let (due, mut expires) = (traffic + lifetime, LogTime(traffic + lifetime));
                 for now in (traffic..traffic + 3 * lifetime).step_by(pause as usize) {
                     let renewed = LogTime(now + lifetime);
-                    notes.add_credit(expires, renewed, lifetime);
+                    hints.add_credit(expires, renewed, lifetime);
                     expires = renewed;
-                    let found = notes.expiry_without_lookups(expires, lifetime).0;
+                    let found = hints.expiry_without_lookups(expires, lifetime).0;
                     let expected = due..=now.max(due + step_ms(lifetime));
                     assert!(
                         expected.contains(&found),
                         "{lifetime} {pause} {now}: {found}"
                     );
                 }
-                notes.clear_credit();
-                assert_eq!(notes.expiry_without_lookups(expires, lifetime), expires);
+                hints.clear_credit();
+                assert_eq!(hints.expiry_without_lookups(expires, lifetime), expires);
             }
         }
     }
 
     #[test]
-    fn the_notes_do_not_disturb_each_other() {
+    fn the_hints_do_not_disturb_each_other() {
         for tag in [1, 2] {
-            let mut notes = LocalNotes::restored_by(tag);
-            notes.add_credit(LogTime(0), LogTime(u64::MAX), 0);
-            assert!(!notes.is_tolerated());
-            notes.set_tolerated(true);
-            assert_eq!(notes.credit(), MAX_CREDIT);
-            notes.clear_credit();
-            assert!(notes.is_tolerated());
-            notes.set_tolerated(false);
-            assert_eq!(notes, LocalNotes::restored_by(tag));
+            let mut hints = LocalHints::restored_by(tag);
+            hints.add_credit(LogTime(0), LogTime(u64::MAX), 0);
+            assert!(!hints.is_tolerated());
+            hints.set_tolerated(true);
+            assert_eq!(hints.credit(), MAX_CREDIT);
+            hints.clear_credit();
+            assert!(hints.is_tolerated());
+            hints.set_tolerated(false);
+            assert_eq!(hints, LocalHints::restored_by(tag));
         }
     }
 }
