@@ -31,7 +31,7 @@ mod differing_files; // the nodes' files list different servers
 mod hang_ups; // sticks that were kept although their servers hung up
 mod lacking_nodes; // a listed node has never started, or the Raft store of a node is replaced
 mod lone_nodes; // lossy links, slow disks, commands and failovers behind a virtual IP
-mod old_holds; // the holds of a node that serves alone because its link flaps
+mod old_retentions; // the retentions of a node that serves alone because its link flaps
 mod orders; // drain and disable orders survive changes of the configuration files
 mod outages; // random runs in which nodes serve without a leader
 mod pair; // scripted scenarios with two nodes

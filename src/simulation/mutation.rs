@@ -16,8 +16,8 @@ pub enum Mutation {
     BeginsUnchecked,
     /// A lookup has shown that open connections keep a stick from expiring. The node keeps relying
     /// on that, although those connections may have ended since.
-    TrustsOldHolds,
-    /// The node relies on a held stick of its replica, however far the replica is behind the log.
+    TrustsOldRetentions,
+    /// The node relies on a retained stick of its replica, however far the replica is behind the log.
     TrustsLateReplica,
     /// The node assigns groups to new clients without going through the Raft log.
     SkipsTheLog,
@@ -29,7 +29,7 @@ pub enum Mutation {
     /// The node reports sticks as idle although UDP sessions without a server reply still use them.
     ForgetsSenders,
     /// The node never reports its open connections, so their sticks can expire.
-    HoldsNothing,
+    RetainsNothing,
     /// The node keeps relaying open connections after losing its lease.
     RelaysWithoutLease,
     /// The node keeps relaying open connections whose sticks were replaced.
@@ -105,11 +105,11 @@ impl Mutation {
         Mutation::HitsProvisional,
         Mutation::HitsWhileMoving,
         Mutation::BeginsUnchecked,
-        Mutation::TrustsOldHolds,
+        Mutation::TrustsOldRetentions,
         Mutation::SkipsTheLog,
         Mutation::CountsPauses,
         Mutation::ChecksNothing,
-        Mutation::HoldsNothing,
+        Mutation::RetainsNothing,
         Mutation::RelaysWithoutLease,
         Mutation::RelaysByLostEntries,
         Mutation::EndsOrdersOfRemoved,

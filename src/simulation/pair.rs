@@ -105,7 +105,7 @@ fn a_client_of_a_dead_server_moves_on_a_node_that_is_alone() {
 }
 
 #[test]
-fn a_stale_entry_does_not_beat_a_live_one_even_if_a_dead_node_held_it() {
+fn a_stale_entry_does_not_beat_a_live_one_even_if_a_dead_node_retained_it() {
     let mut world = pair();
     let before = world.open(1, CLIENT);
     world.run(EXPIRATION_MS);
@@ -201,14 +201,14 @@ fn a_node_that_returns_answers_nobody_before_the_other_has_claimed_its_clients()
 fn entries_expire_on_a_node_that_is_alone_and_stay_expired() {
     let mut world = pair();
     visit(&mut world, 0, CLIENT);
-    let held = world.open(0, CLIENT + 1);
+    let retained = world.open(0, CLIENT + 1);
     world.switch_off(1, 20_000);
     world.run(ALONE_MS);
     visit(&mut world, 0, CLIENT + 2);
     assert_eq!(listed(&world), 3);
     world.run(EXPIRATION_MS + 200);
     assert_eq!(listed(&world), 1);
-    assert_eq!(shown(&world, 0, CLIENT + 1), Some(held));
+    assert_eq!(shown(&world, 0, CLIENT + 1), Some(retained));
     world.switch_off(0, 100);
     world.run(100 + ALONE_MS);
     assert_eq!(shown(&world, 0, CLIENT), None, "after a restart");
@@ -252,7 +252,7 @@ fn listed(world: &World) -> u64 {
 }
 
 #[test]
-fn a_connection_holds_its_entry_through_an_absence_and_releases_it_afterwards() {
+fn a_connection_retains_its_entry_through_an_absence_and_releases_it_afterwards() {
     let mut world = pair();
     let group = world.open(0, CLIENT);
     world.run(EXPIRATION_MS);

@@ -21,7 +21,7 @@ const BLOCK: u64 = 100;
 fn world_for(fault: Mutation, seed: u64) -> World {
     use Mutation::*;
     match fault {
-        TrustsOldHolds => after_fixed_storm(seed, 3, QUEUES),
+        TrustsOldRetentions => after_fixed_storm(seed, 3, QUEUES),
         CountsPauses => after_storm(seed, PAUSES),
         ChecksNothing => after_storm(seed, CROWDED),
         RelaysWithoutLease | RelaysByLostEntries => after_storm(seed, SWITCHES),

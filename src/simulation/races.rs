@@ -11,7 +11,7 @@ use super::outages::{ALONE_MS, FOREVER};
 use super::world::{EXPIRATION_MS, World, decoded};
 use crate::stick_table::replicated::node::{LINK_TRIAL, Node, Phase};
 use crate::stick_table::replicated::ops::Op;
-use crate::stick_table::replicated::replica::HELD;
+use crate::stick_table::replicated::replica::RETAINED;
 use crate::stick_table::tests::fixtures::{PORT, key};
 use crate::stick_table::{Assignment, Route, StickTable};
 use crate::stick_table::{Client, RouteRequest, Silence, Ticket};
@@ -177,7 +177,8 @@ fn a_waiting_client_gets_the_second_server_that_a_dead_node_had_just_given_it() 
 fn a_release_that_gets_lost_is_repeated_before_the_next_regular_report() {
     for later_ms in (0..EXPIRATION_MS / 6).step_by(100) {
         let mut world = World::new(0, 3, 0, CALM);
-        let is_held = |it: &World| it.hosts[0].replica.stick(key(CLIENT)).unwrap().expires == HELD;
+        let is_retained =
+            |it: &World| it.hosts[0].replica.stick(key(CLIENT)).unwrap().expires == RETAINED;
         world.run(1_000);
         world.visit(NODE, CLIENT).unwrap();
         world.run(100);
@@ -192,14 +193,14 @@ fn a_release_that_gets_lost_is_repeated_before_the_next_regular_report() {
         for (.., done) in lost {
             done(Err(ProposalError::TimedOut));
         }
-        assert!(is_held(&world));
+        assert!(is_retained(&world));
         world.run(250);
-        assert!(!is_held(&world), "{later_ms}");
+        assert!(!is_retained(&world), "{later_ms}");
     }
 }
 
 #[test]
-fn a_hold_is_not_trusted_while_its_release_waits_for_a_hanging_disk() {
+fn a_retention_is_not_trusted_while_its_release_waits_for_a_hanging_disk() {
     let routes_at_once = |fault| {
         mutation::set(fault);
         let mut world = World::new(0, 2, 0, STORMY.without_faults());
@@ -211,7 +212,7 @@ fn a_hold_is_not_trusted_while_its_release_waits_for_a_hanging_disk() {
         // The stick expires in the part of the log that is not committed yet.
         world.run(EXPIRATION_MS + 500);
         let seen = world.hosts[NODE].replica.stick(key(CLIENT)).unwrap();
-        assert_eq!(seen.expires, HELD);
+        assert_eq!(seen.expires, RETAINED);
         ask(&world, Node::route).is_some()
     };
     assert!(routes_at_once(Some(Mutation::TrustsLateReplica)));

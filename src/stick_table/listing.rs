@@ -128,9 +128,9 @@ pub(crate) struct EntryView {
 pub(crate) struct RemainingSticks {
     /// The time until the last stick would expire if all connections ended now.
     pub left: Duration,
-    /// The bit mask of the cluster members that hold any of the sticks. A [`TableReader`] leaves
+    /// The bit mask of the cluster members that retain any of the sticks. A [`TableReader`] leaves
     /// out this node.
-    pub holders: u64,
+    pub retainers: u64,
 }
 
 /// The current time and the `expiration` settings, from which the sticks' expiry is computed.
@@ -155,8 +155,8 @@ pub(super) trait ListedEntry: StoredEntry {
     /// Returns the number of the client's open connections. In a cluster, returns the number of
     /// nodes that have reported open connections of this client to the Raft log.
     fn connections(&self) -> u32;
-    /// Returns the bit mask of the cluster members that hold the stick, or 0 outside the Raft log.
-    fn holder_mask(&self) -> u64 {
+    /// Returns the bit mask of the cluster members that retain the stick, or 0 outside the Raft log.
+    fn retainer_mask(&self) -> u64 {
         0
     }
 
@@ -329,7 +329,7 @@ pub(super) trait Sharded {
                 let entry = &shard.store()[slot];
                 if let Some(last) = last.get_mut(&entry.group()) {
                     last.left = entry.time_left(&at).max(last.left);
-                    last.holders |= entry.holder_mask();
+                    last.retainers |= entry.retainer_mask();
                 }
                 ControlFlow::Continue(())
             });

@@ -72,7 +72,7 @@ fn a_node_without_a_lease_relays_nothing_and_then_goes_on() {
     stream.write_all(b"kept\n").unwrap();
     client::expect_silence(&stream);
     assert_eq!(server.arrivals().len(), arrived);
-    cluster.sleep(LEASE); // until the leader has given up the node's holds
+    cluster.sleep(LEASE); // until the leader has released the node's sticks
     cluster.heal();
     assert_eq!(client::read_line(&stream).unwrap(), "kept");
     assert_eq!(udp.ask(), "0");

@@ -439,7 +439,7 @@ impl Statistics {
         let sticks = needs_scan
             .then(|| self.remaining_sticks(group, generation))
             .flatten();
-        let held_elsewhere = sticks.is_some_and(|it| it.holders != 0);
+        let held_elsewhere = sticks.is_some_and(|it| it.retainers != 0);
         let expiration = group.settings.service.expiration;
         let left = match (counts.connections, counts.sticks) {
             (0, 0) => Some(Duration::ZERO),

@@ -252,7 +252,7 @@ pub(crate) struct AgreedMember {
     /// that index, the member's open connections stopped keeping sticks from expiring.
     pub unregistered_at: Index,
     /// Whether the cluster relies on this member to report its open connections. A member registers
-    /// by sending its configuration. After it was unregistered, an `Op::Hold` also registers it
+    /// by sending its configuration. After it was unregistered, an `Op::Retain` also registers it
     /// again.
     pub is_registered: bool,
     /// The configuration that the member last sent.

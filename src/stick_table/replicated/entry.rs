@@ -12,7 +12,7 @@ use crate::stick_table::store::StoredEntry;
 use crate::stick_table::{ClientIp, KeyRef, Visits};
 
 /// The latest possible expiry time of a stick. The one later value is reserved for
-/// [`HELD`](super::replica::HELD).
+/// [`RETAINED`](super::replica::RETAINED).
 const LATEST_EXPIRY: u64 = u64::MAX - 1;
 
 /// A special value of [`Entry::maker`], which means that the time of the client's last activity is
@@ -65,7 +65,7 @@ pub(in crate::stick_table) struct Entry {
     /// node served the client without a leader). Later sticks have greater serials. In an unused
     /// storage slot, this field is the number of the next unused slot.
     pub serial: u64,
-    /// The log time at which the stick expires, unless a node holds it for open connections.
+    /// The log time at which the stick expires, unless a node retains it for open connections.
     pub expires: LogTime,
     /// A bit mask with one bit per member. While the stick has no established connection yet, it
     /// shows the members that are connecting with the stick. Afterwards it shows the members that
@@ -125,15 +125,15 @@ impl StoredEntry for Entry {
 impl ListedEntry for Entry {
     fn expires_in(&self, at: &Moment) -> Option<Duration> {
         let left = self.expires.0.saturating_sub(at.now.0);
-        (!self.is_held()).then(|| Duration::from_millis(left))
+        (!self.is_retained()).then(|| Duration::from_millis(left))
     }
 
     fn connections(&self) -> u32 {
-        self.holders().count_ones()
+        self.retainers().count_ones()
     }
 
-    fn holder_mask(&self) -> u64 {
-        self.holders()
+    fn retainer_mask(&self) -> u64 {
+        self.retainers()
     }
 
     fn is_provisional(&self) -> bool {
@@ -143,16 +143,16 @@ impl ListedEntry for Entry {
 
 impl Entry {
     /// Returns the bit mask of the members that have reported open connections with this stick.
-    /// These members "hold" the stick: they keep it from expiring.
-    pub fn holders(&self) -> u64 {
+    /// These members "retain" the stick: they keep it from expiring.
+    pub fn retainers(&self) -> u64 {
         match self.state {
             EntryState::Active => self.nodes,
             _ => 0,
         }
     }
 
-    pub fn is_held(&self) -> bool {
-        self.holders() != 0
+    pub fn is_retained(&self) -> bool {
+        self.retainers() != 0
     }
 
     /// Returns whether the stick is marked for removal, for example by an operator. A marked stick
@@ -199,7 +199,7 @@ impl Entry {
     }
 
     pub fn has_expired(&self, time: LogTime) -> bool {
-        !self.is_held() && self.expires <= time
+        !self.is_retained() && self.expires <= time
     }
 
     /// Postpones the stick's expiry to `by_ms` after `from`. The expiry never moves earlier.
@@ -220,10 +220,10 @@ impl Entry {
         self.expires = until;
     }
 
-    /// Ends the holds of `members` (a bit mask), and keeps the stick at least until `until`. While
-    /// the stick was held, any node may have routed the client by its replica, and needs that time
+    /// Ends the retentions of `members` (a bit mask), and keeps the stick at least until `until`. While
+    /// the stick was retained, any node may have routed the client by its replica, and needs that time
     /// to report the connection.
-    pub fn end_holds(&mut self, members: u64, until: LogTime) {
+    pub fn end_retentions(&mut self, members: u64, until: LogTime) {
         self.nodes &= !members;
         self.keep_until(until);
     }

@@ -7,10 +7,10 @@
 //! stick:
 //!
 //! 1. From that log index on, no node uses the stick without a lookup through the log.
-//! 2. Each node that has open connections of the client holds the stick ([`Op::Hold`]). Every node
-//!    then confirms the check with [`Op::Checked`]. An unanswered UDP session does not hold the
+//! 2. Each node that has open connections of the client retains the stick ([`Op::Retain`]). Every node
+//!    then confirms the check with [`Op::Checked`]. An unanswered UDP session does not retain the
 //!    stick, but prevents its eviction with [`Op::RenewUnanswered`].
-//! 3. When all nodes have confirmed and no node holds the stick, the stick is idle.
+//! 3. When all nodes have confirmed and no node retains the stick, the stick is idle.
 //!
 //! A node that cannot apply the log never confirms, so the wait for such a node is limited. Once
 //! any other node has confirmed, the mark is certainly committed. From then on the lagging node
@@ -49,7 +49,7 @@ const LAST_LEASE_MS: u64 = 2_000;
 /// The sticks for which one node must report whether their clients have open connections there.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IdleCheck {
-    /// The key and version of each stick to check. The node must send `Op::Hold` for each stick
+    /// The key and version of each stick to check. The node must send `Op::Retain` for each stick
     /// with open connections, and then `Op::Checked`.
     pub entries: Vec<(Key, Index)>,
     /// The log index up to which `entries` is complete. The node sends this index in `Op::Checked`.
@@ -265,7 +265,7 @@ impl TableState {
             // With `Capability::StatusHistory`, connections that are still connecting do not
             // count as use of the stick. Otherwise overlapping connect attempts would keep a new
             // client at the dead server for ever.
-            let is_in_use = entry.is_held()
+            let is_in_use = entry.is_retained()
                 || (entry.is_provisional() && !Capability::StatusHistory.is_in(state.rules));
             let is_dead = state.agreement.agreed.is_out_by_checks(entry.group);
             if !is_same || is_in_use || !is_dead {

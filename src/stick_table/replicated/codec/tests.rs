@@ -106,7 +106,7 @@ fn ops() -> impl Strategy<Value = Op> {
         }),
         named().prop_map(|(key, version)| Op::GiveUp { key, version }),
         named().prop_map(|(key, version)| Op::HungUp { key, version }),
-        named().prop_map(|(key, version)| Op::Hold { key, version }),
+        named().prop_map(|(key, version)| Op::Retain { key, version }),
         active().prop_map(|(key, version, activity)| Op::Renew {
             key,
             version,

@@ -158,7 +158,7 @@ impl<'a> Generator<'a> {
             }
             8 | 9 => {
                 let (key, version) = self.known_entry();
-                Op::Hold { key, version }
+                Op::Retain { key, version }
             }
             10 => {
                 let (key, version) = self.known_entry();

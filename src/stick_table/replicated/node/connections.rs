@@ -189,8 +189,8 @@ impl Connections {
         // log; the first connection is still unreported, so that one report covers it and frees
         // the record; or the log still counts open connections here, which keeps a full table from
         // evicting the stick.
-        let is_urgent =
-            local.open == 0 && (is_news || local.is_first_use_due || local.is_held_needlessly());
+        let is_urgent = local.open == 0
+            && (is_news || local.is_first_use_due || local.is_retained_needlessly());
         if is_news {
             self.reports.report_exchange(&mut shard, entry.slot);
         }
@@ -229,7 +229,7 @@ impl Connections {
         // Require a quarter of the stick's lifetime to be left, because in the last quarter a stick
         // may be evicted without asking the nodes. Normally that much is left: a connection starts
         // with at least half of the lifetime, and this node reports the connection within a sixth
-        // of it. A held stick has no expiry, so it passes however far the replica is behind the log.
+        // of it. A retained stick has no expiry, so it passes however far the replica is behind the log.
         // Otherwise hanging disks would pause all open connections.
         let expires = LogTime(seen.expires.0.saturating_sub(in_ms(VALID_FOR)));
         let now = self.cx.runtime.boot_time();

@@ -16,7 +16,7 @@ use crate::groups::StickId;
 use crate::stick_table::question::Question;
 use crate::stick_table::replicated::ops::{Op, Outcome};
 use crate::stick_table::replicated::questions::Due;
-use crate::stick_table::replicated::replica::HELD;
+use crate::stick_table::replicated::replica::RETAINED;
 use crate::stick_table::{Client, ImportedStick, Key, NotImported};
 use crate::util::wait_until;
 
@@ -290,8 +290,8 @@ impl Operators {
         let may_ask =
             self.cx.has_lease() && self.fallback.unclaimed(Client::Key(key.as_ref())).is_none();
         let seen = self.cx.replica.stick(key.as_ref());
-        let seen =
-            seen.filter(|it| may_ask && it.group == from && (is_disabled || it.expires != HELD));
+        let seen = seen
+            .filter(|it| may_ask && it.group == from && (is_disabled || it.expires != RETAINED));
         let Some(version) = seen.map(|it| it.version) else {
             return Vec::new();
         };

@@ -1,6 +1,6 @@
 //! Reports to the log which sticks this node's connections use.
 //!
-//! A short connection renews its stick. A connection that stays open makes the node hold the stick,
+//! A short connection renews its stick. A connection that stays open makes the node retain the stick,
 //! which keeps the stick from expiring. Reports are sent in batches, a few times per `expiration`,
 //! and are repeated until the log acknowledges them.
 
@@ -17,7 +17,7 @@ use crate::util::locks::Lock;
 
 use super::context::Context;
 use super::proposals::{POLL_INTERVAL, Proposer, Purpose, QueuedOp, Sending};
-use super::records::{Hold, LocalEntry, RECORDS_PER_LOCK, Records, Shard};
+use super::records::{LocalEntry, RECORDS_PER_LOCK, Records, Retention, Shard};
 use super::stats::count;
 
 /// The maximum time that a stopping node waits for the log to confirm its last activity reports.
@@ -33,9 +33,9 @@ pub(super) enum Report {
     /// A connection that carried data in both directions was active at this log time.
     Exchanged(LogTime),
     /// The client has open connections on this node, so its stick must not expire.
-    Held,
+    Retained,
     /// The client's last connection on this node closed at this log time, so the node no longer
-    /// holds the stick.
+    /// retains the stick.
     Released(LogTime),
 }
 
@@ -44,7 +44,7 @@ pub(super) struct Reports {
     cx: Arc<Context>,
     records: Arc<Records>,
     proposer: Arc<Proposer>,
-    has_unknown_holds: AtomicBool,
+    has_unknown_retentions: AtomicBool,
 }
 
 impl Reports {
@@ -53,7 +53,7 @@ impl Reports {
             cx: Arc::clone(cx),
             records: Arc::clone(records),
             proposer: Arc::clone(proposer),
-            has_unknown_holds: AtomicBool::new(false),
+            has_unknown_retentions: AtomicBool::new(false),
         }
     }
 
@@ -111,10 +111,10 @@ impl Reports {
         let report = next_report(entry, latest);
         entry.is_first_use_due &= report.is_none();
         let (serial, version) = (entry.serial, entry.version);
-        let is_changing = entry.hold == Hold::Changing;
+        let is_changing = entry.retention == Retention::Changing;
         let report = report.map(|report| (record.key.clone(), report));
         if is_changing {
-            // Keep the record on the list to report while an `Op::Hold` or `Op::Release` is in
+            // Keep the record on the list to report while an `Op::Retain` or `Op::Release` is in
             // flight. The answer may take long, and activity in the meantime must be reported too.
             shard.mark_due(slot);
         }
@@ -129,7 +129,7 @@ impl Reports {
     pub fn report_exchange(&self, shard: &mut Shard, slot: u32) {
         if let Some(record) = shard.record_mut(slot)
             && let Some(entry) = &mut record.entry
-            && !mutated!(HoldsNothing)
+            && !mutated!(RetainsNothing)
         {
             entry.visits = entry.visits.exchanged();
             (entry.sent, entry.is_first_use_due) = (entry.activity, false);
@@ -141,7 +141,7 @@ impl Reports {
     fn queue_report(&self, key: Key, serial: u64, version: Index, report: Report) {
         let op_key = key.clone();
         let op = match report {
-            Report::Held => Op::Hold {
+            Report::Retained => Op::Retain {
                 key: op_key,
                 version,
             },
@@ -198,28 +198,32 @@ impl Reports {
                     count(&self.cx.counters.renewals);
                     entry.acknowledged = entry.acknowledged.max(activity);
                 }
-                Report::Held => {
+                Report::Retained => {
                     count(&self.cx.counters.holds);
                     // If this process was unregistered after the report, the log has already
-                    // dropped the `Op::Hold`.
-                    let is_held = !self.cx.registration.has_ended_since(index);
-                    entry.hold = if is_held { Hold::Yes } else { Hold::No };
+                    // dropped the `Op::Retain`.
+                    let is_retained = !self.cx.registration.has_ended_since(index);
+                    entry.retention = if is_retained {
+                        Retention::Yes
+                    } else {
+                        Retention::No
+                    };
                 }
                 Report::Released(activity) => {
                     count(&self.cx.counters.releases);
-                    entry.hold = Hold::No;
+                    entry.retention = Retention::No;
                     entry.acknowledged = entry.acknowledged.max(activity);
                 }
             }
             true
         });
-        // Send `Op::Release` at once if the connections closed while the `Op::Hold` was in flight.
+        // Send `Op::Release` at once if the connections closed while the `Op::Retain` was in flight.
         // Until then, the log treats the stick as in use, so a full table cannot evict it.
-        if report == Report::Held
+        if report == Report::Retained
             && let Some((mut shard, slot)) = self.records.find(key)
             && shard
                 .entry(slot)
-                .is_some_and(|entry| entry.serial == serial && entry.is_held_needlessly())
+                .is_some_and(|entry| entry.serial == serial && entry.is_retained_needlessly())
         {
             self.report(&mut shard, slot);
         }
@@ -231,21 +235,21 @@ impl Reports {
         self.change_reported(key, serial, None, |entry| {
             match report {
                 Report::Activity(_) | Report::Unanswered(_) | Report::Exchanged(_) => {}
-                Report::Held | Report::Released(_) => entry.hold = Hold::Unknown,
+                Report::Retained | Report::Released(_) => entry.retention = Retention::Unknown,
             }
             entry.sent = entry.acknowledged;
             true
         });
-        if matches!(report, Report::Held | Report::Released(_)) {
-            self.has_unknown_holds.store(true, Ordering::Release);
+        if matches!(report, Report::Retained | Report::Released(_)) {
+            self.has_unknown_retentions.store(true, Ordering::Release);
         }
     }
 
-    /// Returns whether an `Op::Hold` or `Op::Release` has failed since the last call. Its retry
+    /// Returns whether an `Op::Retain` or `Op::Release` has failed since the last call. Its retry
     /// must not wait for the regular reports: while the log wrongly counts an open connection, the
     /// client cannot leave a dead server.
-    pub fn take_unknown_holds(&self) -> bool {
-        self.has_unknown_holds.swap(false, Ordering::Acquire)
+    pub fn take_unknown_retentions(&self) -> bool {
+        self.has_unknown_retentions.swap(false, Ordering::Acquire)
     }
 
     /// Calls `change` on the local state of the stick that a report was about, if the key's record
@@ -280,20 +284,20 @@ impl Reports {
     }
 
     /// Returns whether this node has no open connection with this version of the stick. If it has
-    /// one, also queues an `Op::Hold` to report that, unless one was sent already.
+    /// one, also queues an `Op::Retain` to report that, unless one was sent already.
     fn is_idle_here(&self, key: KeyRef<'_>, version: Index) -> bool {
         let Some((mut shard, slot)) = self.records.find(key) else {
             return true;
         };
         let entry = shard.entry(slot);
         let in_use = entry.filter(|entry| entry.version == version && entry.open > 0);
-        let Some(hold) = in_use.map(|entry| entry.hold) else {
+        let Some(retention) = in_use.map(|entry| entry.retention) else {
             return true;
         };
         if mutated!(ChecksNothing) {
             return true;
         }
-        if matches!(hold, Hold::No | Hold::Unknown) {
+        if matches!(retention, Retention::No | Retention::Unknown) {
             self.report(&mut shard, slot);
         }
         false
@@ -338,7 +342,7 @@ impl Reports {
     }
 
     /// Answers the pending idle check, in which each node reports which of the listed sticks have
-    /// open connections. First sends `Op::Hold` for the sticks that have connections here. Once the
+    /// open connections. First sends `Op::Retain` for the sticks that have connections here. Once the
     /// log has applied those operations, a later call sends `Op::Checked`.
     pub fn answer_idle_check(&self, sending: &mut Sending) {
         if !sending.is_free() {
@@ -348,7 +352,7 @@ impl Reports {
             return;
         };
         // Visit every stick without stopping early, because `is_idle_here` also queues an
-        // `Op::Hold` for each stick in use.
+        // `Op::Retain` for each stick in use.
         let entries = check.entries.iter();
         let in_use = entries.filter(|(key, version)| !self.is_idle_here(key.as_ref(), *version));
         if in_use.count() > 0 || self.cx.has_to_close() {
@@ -372,8 +376,8 @@ impl Reports {
         self.cx.note_cut_off();
         self.records.for_each_slot(|shard, slot| {
             let entry = shard.entry_mut(slot);
-            if let Some(entry) = entry.filter(|entry| entry.hold == Hold::Yes) {
-                entry.hold = Hold::Unknown; // not `No`: the `Op::Hold` may be newer than `index`
+            if let Some(entry) = entry.filter(|entry| entry.retention == Retention::Yes) {
+                entry.retention = Retention::Unknown; // not `No`: the `Op::Retain` may be newer than `index`
                 shard.mark_due(slot);
             }
         });
@@ -394,26 +398,26 @@ impl Reports {
 /// Returns the next report that the log needs about `entry`, if any, and marks that report as sent.
 /// `latest` is an upper bound for the current log time.
 fn next_report(entry: &mut LocalEntry, latest: LogTime) -> Option<Report> {
-    if entry.is_fallback() || mutated!(HoldsNothing) {
+    if entry.is_fallback() || mutated!(RetainsNothing) {
         return None;
     }
-    if entry.hold == Hold::Changing && entry.open > 0 {
-        // Also report open connections as activity, because their `Op::Hold` may not have reached
+    if entry.retention == Retention::Changing && entry.open > 0 {
+        // Also report open connections as activity, because their `Op::Retain` may not have reached
         // the log yet.
         entry.note_activity(latest);
     }
-    let report = match (entry.hold, entry.open) {
-        (Hold::No | Hold::Unknown, 1..) => Report::Held,
-        (Hold::Yes | Hold::Unknown, 0) => Report::Released(entry.activity),
-        (Hold::Yes, _) => return None,
-        (Hold::No | Hold::Changing, _) if entry.sent < entry.activity => {
+    let report = match (entry.retention, entry.open) {
+        (Retention::No | Retention::Unknown, 1..) => Report::Retained,
+        (Retention::Yes | Retention::Unknown, 0) => Report::Released(entry.activity),
+        (Retention::Yes, _) => return None,
+        (Retention::No | Retention::Changing, _) if entry.sent < entry.activity => {
             if entry.is_answered {
                 Report::Activity(entry.activity)
             } else {
                 Report::Unanswered(entry.activity)
             }
         }
-        (Hold::No | Hold::Changing, _) => return None,
+        (Retention::No | Retention::Changing, _) => return None,
     };
     match report {
         Report::Activity(activity) | Report::Unanswered(activity) | Report::Exchanged(activity) => {
@@ -421,20 +425,20 @@ fn next_report(entry: &mut LocalEntry, latest: LogTime) -> Option<Report> {
         }
         Report::Released(activity) => {
             entry.sent = activity;
-            entry.hold = Hold::Changing;
+            entry.retention = Retention::Changing;
         }
-        Report::Held => entry.hold = Hold::Changing,
+        Report::Retained => entry.retention = Retention::Changing,
     }
     Some(report)
 }
 
 /// Returns whether the log still needs a report about `entry`: about its activity, or about whether
-/// it has open connections. Returns `false` while an `Op::Hold` or `Op::Release` is in flight.
+/// it has open connections. Returns `false` while an `Op::Retain` or `Op::Release` is in flight.
 fn has_unreported(entry: &LocalEntry) -> bool {
-    match entry.hold {
-        Hold::Changing => false,
-        Hold::Unknown => true,
-        Hold::No => entry.open > 0 || entry.acknowledged < entry.activity,
-        Hold::Yes => entry.open == 0,
+    match entry.retention {
+        Retention::Changing => false,
+        Retention::Unknown => true,
+        Retention::No => entry.open > 0 || entry.acknowledged < entry.activity,
+        Retention::Yes => entry.open == 0,
     }
 }

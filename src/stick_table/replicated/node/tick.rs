@@ -28,7 +28,7 @@ const FIRST_USES_UNDER_LOAD_MS: u64 = 200;
 /// whether a leader is back.
 const PROBE_MS: u64 = 200;
 /// The interval at which deferred lookups are retried; they are also retried whenever the agreed
-/// state changes. It is also the minimum interval between retries of a failed `Op::Hold` or
+/// state changes. It is also the minimum interval between retries of a failed `Op::Retain` or
 /// `Op::Release`.
 const RETRY_MS: u64 = 100;
 /// The time without a renewal of the lease after which the node sends one empty proposal, if
@@ -57,10 +57,11 @@ pub struct TickState {
     /// Tracks this node's latest batch of answers to operators' questions, so that only one is in
     /// flight.
     answers: Sending,
-    /// Tracks the latest changes of a lone node's old holds, or its removals, so that only one batch is in flight.
-    holds_or_removals: Sending,
-    /// The position in the replica at which a lone node continues to review its old holds.
-    old_holds_from: Cursor,
+    /// Tracks the latest changes of a lone node's old retentions, or its removals, so that only one
+    /// batch is in flight.
+    retentions_or_removals: Sending,
+    /// The position in the replica at which a lone node continues to review its old retentions.
+    old_retentions_from: Cursor,
 }
 
 impl Node {
@@ -98,17 +99,19 @@ impl Node {
             self.lookups.retry_lookups(is_lost);
         }
         let is_stated = cx.registration.is_stated();
-        // Wait for the last batch about old holds before rejoining. An `Op::Hold` that reached the log
+        // Wait for the last batch about old retentions before rejoining. An `Op::Retain` that reached the log
         // after the rejoin's `Op::Unregister` would never be released.
-        if state.holds_or_removals.is_applied(self) {
+        if state.retentions_or_removals.is_applied(self) {
             self.claims.claim_some(&mut state.claims);
             let ops = match self.phase() {
                 _ if !is_stated || !cx.has_lease() => Vec::new(),
-                Phase::Alone => self.fallback.review_holds(&mut state.old_holds_from),
+                Phase::Alone => self
+                    .fallback
+                    .review_retentions(&mut state.old_retentions_from),
                 Phase::Claiming | Phase::Joined => self.fallback.due_removals(),
                 _ => Vec::new(),
             };
-            state.holds_or_removals.send(self, ops);
+            state.retentions_or_removals.send(self, ops);
         }
         let interval = self.report_interval_ms();
         state.was_stated |= is_stated;
@@ -121,7 +124,8 @@ impl Node {
             self.reports.report_first_uses()
         };
         let waited = now.since(state.reported_at);
-        let repeats = || waited >= RETRY_MS && cx.has_lease() && self.reports.take_unknown_holds();
+        let repeats =
+            || waited >= RETRY_MS && cx.has_lease() && self.reports.take_unknown_retentions();
         // Report sooner while the cluster is late, because clients then use sticks that expire
         // soon.
         let may_expire = was_late && (waited >= RETRY_MS || !is_late);

@@ -87,8 +87,8 @@ fn the_time_left_is_by_the_log() {
         Some(Duration::from_millis(EXPIRATION - 1000))
     );
     assert!(view.provisional);
-    log.hold(A, &key(1), given.version);
-    log.hold(B, &key(1), given.version);
+    log.retain_stick(A, &key(1), given.version);
+    log.retain_stick(B, &key(1), given.version);
     let view = log.view(&key(1)).unwrap();
     assert_eq!((view.expires_in, view.connections), (None, 2));
     let unknown = Key { ..key(2) };
@@ -101,13 +101,13 @@ fn the_last_entry_of_each_group_is_found_or_nothing_is_reported() {
     log.given(A, &key(1), 1);
     log.pass(1000);
     let given = log.given(A, &key(2), 2);
-    log.hold(A, &key(2), given.version);
+    log.retain_stick(A, &key(2), given.version);
     let replica = &log.state.entries.replica;
     let groups: BTreeSet<StickId> = [StickId(1), StickId(2), StickId(3)].into();
     let last = replica.last_remaining(&groups, 100_000, NOW);
     let left: Vec<u64> = last.values().map(|it| it.left.as_millis() as u64).collect();
     assert_eq!(left, [EXPIRATION - 1000, EXPIRATION, 0]);
-    let holders = Vec::from_iter(last.values().map(|it| it.holders));
-    assert_eq!(holders, [0, replica.bit_of(A), 0]);
+    let retainers = Vec::from_iter(last.values().map(|it| it.retainers));
+    assert_eq!(retainers, [0, replica.bit_of(A), 0]);
     assert!(replica.last_remaining(&groups, 0, NOW).is_empty());
 }

@@ -39,7 +39,7 @@ fn filled_log(entries: u32) -> TestLog {
         let key = key(number * 2);
         let Some(seen) = log.look(&key) else { continue };
         match number % 4 {
-            0 => drop(log.hold(A, &key, seen.version)),
+            0 => drop(log.retain_stick(A, &key, seen.version)),
             1 => drop(log.renew(A, &key, seen.version, 1)),
             2 => drop(log.assign(B, &key, 1)),
             _ => drop(log.remove(&key)),

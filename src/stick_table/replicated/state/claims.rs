@@ -150,7 +150,7 @@ impl TableState {
         let left_ms = entry.expires.0.saturating_sub(now.time.0);
         let idle_ms = self.lifetime_ms(entry.ip).saturating_sub(left_ms);
         let is_later = |claimed_ms| entry.maker == USE_UNKNOWN || claimed_ms < idle_ms;
-        !entry.is_held() && claim.idle_ms.is_some_and(is_later)
+        !entry.is_retained() && claim.idle_ms.is_some_and(is_later)
     }
 
     /// Applies `Op::Expire`, which reports that a stick has expired by the clock of a node without

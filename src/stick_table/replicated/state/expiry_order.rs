@@ -1,5 +1,5 @@
 //! Keeps each service's sticks in the order in which they expire or are evicted. Sticks that a node
-//! holds for open connections are left out, because they cannot expire.
+//! retains for open connections are left out, because they cannot expire.
 
 use std::collections::BTreeMap;
 
@@ -70,10 +70,10 @@ pub(in super::super) struct ExpiryKey {
 }
 
 impl ExpiryKey {
-    /// Returns the sort key of a stick, or `None` while a node holds the stick for open
+    /// Returns the sort key of a stick, or `None` while a node retains the stick for open
     /// connections.
     pub fn of(entry: &Entry, position: Cursor) -> Option<ExpiryKey> {
-        (!entry.is_held()).then_some(ExpiryKey {
+        (!entry.is_retained()).then_some(ExpiryKey {
             rank: if entry.is_provisional() {
                 EvictionRank::Connecting
             } else {

@@ -150,7 +150,7 @@ impl TableState {
         if let Some(member) = member.filter(|member| member.is_registered) {
             member.is_registered = false;
             member.unregistered_at = now.index;
-            self.entries.end_holds(1 << member.slot, until);
+            self.entries.end_retentions(1 << member.slot, until);
         }
     }
 

@@ -383,9 +383,9 @@ impl TableState {
             let expiration_ms = self.lifetime_ms(key.ip);
             self.change_entry(key, version, false, |entry| {
                 if entry.state == EntryState::Active {
-                    entry.end_holds(sender.bit, after(now.time, expiration_ms));
+                    entry.end_retentions(sender.bit, after(now.time, expiration_ms));
                     // The server may have served the client through another node.
-                    if !entry.is_held() && !entry.is_just_served() {
+                    if !entry.is_retained() && !entry.is_just_served() {
                         entry.start_idle_check(EntryState::Dropping, now.index);
                     }
                 }
@@ -394,9 +394,15 @@ impl TableState {
         outcome
     }
 
-    /// Applies `Op::Hold`: keeps the stick from expiring, because the sender has open connections
+    /// Applies `Op::Retain`: keeps the stick from expiring, because the sender has open connections
     /// of the client. Also registers the sender again if it was unregistered.
-    pub(super) fn hold(&mut self, now: Now, sender: Sender, key: &Key, version: Index) -> Outcome {
+    pub(super) fn retain_stick(
+        &mut self,
+        now: Now,
+        sender: Sender,
+        key: &Key,
+        version: Index,
+    ) -> Outcome {
         if !sender.is_current {
             return Outcome::Stale;
         }
@@ -461,7 +467,7 @@ impl TableState {
             entry.extend(activity.min(now.time), expiration_ms);
             // Keep the stick for at least five sixths of its lifetime from now.
             let until = after(now.time, expiration_ms - expiration_ms / 6);
-            entry.end_holds(sender.bit, until);
+            entry.end_retentions(sender.bit, until);
         })
     }
 
@@ -486,7 +492,7 @@ impl TableState {
     /// the stick is already known to be in use.
     pub(super) fn leave(&mut self, now: Now, key: &Key, version: Index, at_once: bool) -> Outcome {
         let outcome = self.change_entry(key, version, false, |entry| {
-            let is_idle = entry.state == EntryState::Active && !entry.is_held();
+            let is_idle = entry.state == EntryState::Active && !entry.is_retained();
             if at_once {
                 entry.cancel_idle_check();
                 entry.marked_at = now.index;

@@ -134,7 +134,7 @@ impl TableState {
             _ if how == Placement::Move { close: true } => Next::Replace,
             EntryState::Placing if is_checked() => Next::Replace,
             EntryState::Placing => Next::Wait,
-            _ if entry.is_held() || entry.is_provisional() => Next::Refuse,
+            _ if entry.is_retained() || entry.is_provisional() => Next::Refuse,
             _ if matches!(
                 how,
                 Placement::Import {

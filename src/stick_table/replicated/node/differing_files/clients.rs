@@ -17,8 +17,8 @@ use crate::stick_table::replicated::entry::EntryState;
 use crate::stick_table::replicated::node::context::Context;
 use crate::stick_table::replicated::node::leaving::LeaveReason;
 use crate::stick_table::replicated::node::proposals::Proposer;
-use crate::stick_table::replicated::node::records::{Hold, Records};
-use crate::stick_table::replicated::replica::{HELD, ReplicaEntry};
+use crate::stick_table::replicated::node::records::{Records, Retention};
+use crate::stick_table::replicated::replica::{RETAINED, ReplicaEntry};
 use crate::stick_table::{
     Client, ClientIp, Key, KeyRef, Refusal, awaits_first_checks, candidates_for,
 };
@@ -191,7 +191,7 @@ impl DifferingFiles {
                 use EntryState::{Leaving, Placing, Stranded};
                 let is_leaving = is_leaving
                     || matches!(replica.state_of(key), Some(Leaving | Placing | Stranded));
-                if is_leaving && seen.expires != HELD && self.cx.is_dead(seen.group) {
+                if is_leaving && seen.expires != RETAINED && self.cx.is_dead(seen.group) {
                     LookupPlan::Place(to)
                 } else {
                     LookupPlan::Assign
@@ -223,7 +223,7 @@ impl DifferingFiles {
             return LookupPlan::Defer;
         }
         let reason = LeaveReason::MissingHere {
-            is_in_use: seen.expires == HELD || seen.made_by.is_some(),
+            is_in_use: seen.expires == RETAINED || seen.made_by.is_some(),
             is_placed_next: unshared.is_some(),
         };
         self.proposer
@@ -243,12 +243,12 @@ impl DifferingFiles {
         let Some(old) = in_use.cloned() else {
             return true;
         };
-        if old.hold == Hold::Changing || old.is_moving {
+        if old.retention == Retention::Changing || old.is_moving {
             return false;
         }
         // The new entry has another serial, which makes the connections' references stale.
         if let Some(new) = shard.assign(slot, old.group, version, old.expires) {
-            new.hold = old.hold;
+            new.retention = old.retention;
         }
         shard.mark_due(slot);
         true

@@ -116,7 +116,7 @@ impl Claims {
         let now = self.cx.runtime.running_time();
         *progress = match *progress {
             ClaimProgress::NotBegun => {
-                self.end_old_holds();
+                self.end_old_retentions();
                 ClaimProgress::Claiming(Some(Cursor::START))
             }
             ClaimProgress::Claiming(Some(from)) => {
@@ -148,10 +148,10 @@ impl Claims {
     }
 
     /// Unregisters this process, so that the log drops all its reports of open connections
-    /// (`Op::Hold`). This is needed because the node stopped tracking those reports when it began
+    /// (`Op::Retain`). This is needed because the node stopped tracking those reports when it began
     /// to serve without a leader. The process then registers again, and reports the connections
     /// that are still open.
-    fn end_old_holds(&self) {
+    fn end_old_retentions(&self) {
         let (node, boot) = (self.cx.identity.node, self.cx.identity.boot);
         self.proposer.push(QueuedOp {
             op: Op::Unregister { node, boot },
@@ -395,7 +395,7 @@ impl Claims {
         );
         let mut old = Vec::new();
         let next = self.fallback.visit_replica(from, |entry| {
-            if entry.serial < absence.serial && !entry.is_held() && !entry.is_provisional() {
+            if entry.serial < absence.serial && !entry.is_retained() && !entry.is_provisional() {
                 old.push((entry.key().to_key(), entry.serial, entry.expires));
             }
         });

@@ -2,7 +2,7 @@
 //! while it served alone.
 //!
 //! The log cannot tell: a node reports an open connection only after up to a sixth of `expiration`,
-//! and the holds of a dead or lone node outlive their connections. So this node asks the others.
+//! and the retentions of a dead or lone node outlive their connections. So this node asks the others.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -20,7 +20,7 @@ use crate::util::clock::Millis;
 use crate::util::split_mix::mix;
 
 /// The number of clients that one rejoin asks about, besides those of `key = "everybody"`. Each
-/// question makes every node search its sessions. For further clients the holds decide, which a node
+/// question makes every node search its sessions. For further clients the retentions decide, which a node
 /// brings up to date before it answers any question.
 const MAX_QUESTIONS: usize = 32;
 /// How long a claim waits for the other nodes' answers. New connections of its client wait too.
@@ -69,7 +69,7 @@ impl Conflicts {
         {
             return None;
         }
-        let holders = replica.look_at(key, |it| it.holders()).unwrap_or(0);
+        let retainers = replica.look_at(key, |it| it.retainers()).unwrap_or(0);
         Some(
             answers
                 .keys()
@@ -79,7 +79,9 @@ impl Conflicts {
                         answers[node] > 0
                             || (fallback.is_unused_failover(used) && !roles.starting.contains(node))
                     }
-                    None => holders & replica.bit_of(*node) != 0 && !roles.claiming.contains(node),
+                    None => {
+                        retainers & replica.bit_of(*node) != 0 && !roles.claiming.contains(node)
+                    }
                 }),
         )
     }

@@ -9,7 +9,7 @@ use tcpffee_raft::ids::LogTime;
 use super::Fallback;
 use crate::stick_table::replicated::entry::{Entry, USE_UNKNOWN, after};
 use crate::stick_table::replicated::ops::Op;
-use crate::stick_table::replicated::replica::HELD;
+use crate::stick_table::replicated::replica::RETAINED;
 use crate::stick_table::standalone::Use;
 use crate::stick_table::{Cursor, ImportedStick, Key, KeyRef};
 use crate::util::clock::in_ms;
@@ -91,12 +91,12 @@ impl Fallback {
     }
 
     /// Returns whether the log's stick may be older than it looks, because of a stall or a crash, and no
-    /// other node holds it.
+    /// other node retains it.
     pub(super) fn has_unknown_age(&self, key: &Key) -> bool {
         let (replica, stalled) = (&self.cx.replica, self.state().stalled_serial);
         let others = !replica.bit_of(self.cx.identity.node);
         let is_old = |it: &Entry| {
-            (it.serial < stalled || it.maker == USE_UNKNOWN) && it.holders() & others == 0
+            (it.serial < stalled || it.maker == USE_UNKNOWN) && it.retainers() & others == 0
         };
         replica.look_at(key.as_ref(), is_old) == Some(true)
     }
@@ -126,7 +126,7 @@ impl Fallback {
                 return false;
             }
             let seen = self.cx.replica.stick(key.as_ref());
-            let Some(seen) = seen.filter(|it| !it.removed && it.expires != HELD) else {
+            let Some(seen) = seen.filter(|it| !it.removed && it.expires != RETAINED) else {
                 return may_return;
             };
             let passed_ms = in_ms(self.cx.runtime.running_time().since(*at));

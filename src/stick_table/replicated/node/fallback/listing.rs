@@ -54,7 +54,7 @@ impl Fallback {
         own.or_else(|| self.as_shown(self.cx.replica.get(key, now)?, now))
     }
 
-    /// Shows a stick as held if this node has connections that are not in the Raft log yet.
+    /// Shows a stick as retained if this node has connections that are not in the Raft log yet.
     pub fn with_own_connections(&self, entry: EntryView) -> EntryView {
         let is_open = |it: &LocalEntry| it.open > 0 && it.group == entry.group;
         if !self.records.has_entry(entry.key.as_ref(), is_open) {
@@ -118,7 +118,7 @@ impl Fallback {
         if !self.cx.phase.get().is_alone() {
             let own = self.cx.replica.bit_of(self.cx.identity.node);
             let mut last = self.cx.replica.last_remaining(groups, most_slots, now);
-            last.values_mut().for_each(|it| it.holders &= !own);
+            last.values_mut().for_each(|it| it.retainers &= !own);
             return last;
         }
         let mut last = self.table.last_remaining(groups, most_slots, now);

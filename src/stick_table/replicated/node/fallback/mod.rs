@@ -22,8 +22,8 @@
 mod claims; // adds the fallback table's clients to the log when a leader is back
 mod conflicts; // asks other nodes whether they still serve a client that this node has moved
 mod copies; // exchanges sticks with other nodes, and keeps old copies from undoing changes
-mod holds; // releases old holds that keep clients at a dead server
 mod listing; // lists the replica and the fallback table as one table
+mod retentions; // releases old retentions that keep clients at a dead server
 mod routing; // routes and tracks connections by the fallback table
 mod unapplied; // finds new clients in log entries that are not applied yet
 
@@ -121,7 +121,7 @@ pub(crate) struct Fallback {
     /// The new clients found in log entries that this node had stored, but not applied, when it
     /// lost the leader.
     unapplied: Mutex<HashMap<Key, unapplied::ExpectedEntry>>,
-    released: Mutex<holds::Released>,
+    released: Mutex<retentions::Released>,
     /// The clients that this lone node has moved or removed. Each has the latest activity that a copy
     /// from before that change can show in the log.
     changes: Mutex<HashMap<Key, LogTime>>,

@@ -10,7 +10,7 @@ use tcpffee_raft::ids::LogTime;
 use super::Fallback;
 use crate::groups::{Groups, StickId};
 use crate::stick_table::listing::Sharded;
-use crate::stick_table::replicated::node::records::{FALLBACK, Hold, LocalEntry, Shard};
+use crate::stick_table::replicated::node::records::{FALLBACK, LocalEntry, Retention, Shard};
 use crate::stick_table::replicated::node::stats::count;
 use crate::stick_table::standalone::Use;
 use crate::stick_table::{Assignment, Route, StickTable};
@@ -296,7 +296,7 @@ impl LocalEntry {
             self.own = table.adopt(used, number < self.open, now);
         }
         self.version = FALLBACK;
-        self.hold = Hold::No;
+        self.retention = Retention::No;
         (self.activity, self.sent, self.acknowledged) = Default::default();
         self.is_provisional = false;
         self.may_be_unanswered = used.visits == Visits::Unanswered;

@@ -16,7 +16,7 @@ use tcpffee_raft::ids::{Index, LogTime};
 
 use crate::groups::StickId;
 use crate::stick_table::replicated::ops::{AssignedEntry, Op};
-use crate::stick_table::replicated::replica::HELD;
+use crate::stick_table::replicated::replica::RETAINED;
 use crate::stick_table::{Assignment, Route};
 use crate::stick_table::{
     Client, EntryRef, Key, KeyRef, Refusal, RouteRequest, candidates_for, is_outranked,
@@ -27,7 +27,9 @@ use super::known_client::{Fate, KnownClient};
 use crate::stick_table::replicated::node::Phase;
 use crate::stick_table::replicated::node::leaving::LeaveReason;
 use crate::stick_table::replicated::node::proposals::{Purpose, QueuedOp};
-use crate::stick_table::replicated::node::records::{Hold, LocalEntry, LookupKind, Shard, Waiter};
+use crate::stick_table::replicated::node::records::{
+    LocalEntry, LookupKind, Retention, Shard, Waiter,
+};
 
 impl Lookups {
     /// Finds another group for a connection that cannot use the group in `answer`, or refuses the
@@ -162,11 +164,11 @@ impl Lookups {
         ask: &RouteRequest<'_>,
         tried: &[StickId],
     ) -> bool {
-        let is_idle = entry.open == 0 && entry.hold == Hold::No;
+        let is_idle = entry.open == 0 && entry.retention == Retention::No;
         let seen = self.cx.replica.stick(key);
         is_idle
             && !self.cx.uses_fallback()
-            && seen.is_some_and(|seen| seen.expires != HELD)
+            && seen.is_some_and(|seen| seen.expires != RETAINED)
             && !candidates_for(ask.groups, ask.port, key, tried, ask.now).is_empty()
     }
 
@@ -205,7 +207,7 @@ impl Lookups {
             .filter(|it| !it.removed && it.made_by.is_none())?;
         let group = ask.groups.by_stick_id(seen.group)?;
         let (version, at_once) = (seen.version, group.settings.service.has_shared_keys());
-        let is_idle = || seen.expires != HELD && !self.records.has_entry(key, |it| it.open > 0);
+        let is_idle = || seen.expires != RETAINED && !self.records.has_entry(key, |it| it.open > 0);
         let has_to_leave =
             group.settings.is_gone() && self.cx.phase.get() != Phase::Refusing && is_idle();
         if has_to_leave && candidates_for(ask.groups, ask.port, key, &[], ask.now).is_empty() {

@@ -84,20 +84,20 @@ pub(in super::super) struct LocalEntry {
     /// Whether this node has created the stick by `Op::Place`. Only this node treats such a stick as
     /// provisional, so `Op::Move` and `Op::GiveUp` have no effect on it.
     pub is_placed: bool,
-    pub hold: Hold,
+    pub retention: Retention,
     /// The time, by this node's clock, at which a connection of the client was last established or
     /// reported activity.
     pub active_at: Millis,
 }
 
-/// Whether this node holds a stick in the log, which keeps the stick from expiring.
+/// Whether this node retains a stick in the log, which keeps the stick from expiring.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in super::super) enum Hold {
+pub(in super::super) enum Retention {
     No,
-    /// An `Op::Hold` or `Op::Release` for the stick is in flight.
+    /// An `Op::Retain` or `Op::Release` for the stick is in flight.
     Changing,
     /// The log may or may not count this node's open connections with the stick, for example
-    /// because an answer was lost. The next report is an `Op::Hold` or `Op::Release`, to settle
+    /// because an answer was lost. The next report is an `Op::Retain` or `Op::Release`, to settle
     /// this.
     Unknown,
     Yes,
@@ -119,7 +119,8 @@ impl LocalEntry {
     /// Returns whether this state can be dropped: no connection uses the stick, and the log has
     /// acknowledged all reports.
     pub fn is_unused(&self) -> bool {
-        let has_connections = self.open > 0 || self.connecting > 0 || self.hold != Hold::No;
+        let has_connections =
+            self.open > 0 || self.connecting > 0 || self.retention != Retention::No;
         let is_reported = self.is_fallback() || self.acknowledged >= self.activity;
         !self.is_moving && !has_connections && is_reported
     }
@@ -190,8 +191,8 @@ impl LocalEntry {
 
     /// Returns whether the log still counts open connections with the stick on this node, although
     /// all have closed.
-    pub fn is_held_needlessly(&self) -> bool {
-        self.open == 0 && self.hold == Hold::Yes
+    pub fn is_retained_needlessly(&self) -> bool {
+        self.open == 0 && self.retention == Retention::Yes
     }
 
     /// Returns whether the stick belongs to the fallback table, which this node uses without a

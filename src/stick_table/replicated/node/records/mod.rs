@@ -22,7 +22,7 @@ use crate::util::bell::Bell;
 use crate::util::clock::Millis;
 use crate::util::locks::Lock;
 
-pub(super) use entry::{FALLBACK, Hold, LocalEntry, LogEntry};
+pub(super) use entry::{FALLBACK, LocalEntry, LogEntry, Retention};
 
 /// The maximum number of records that are visited before their shard's lock is released again.
 pub(super) const RECORDS_PER_LOCK: u32 = 4096;
@@ -358,7 +358,7 @@ impl Shard {
             is_tolerated: false,
             has_exchanged: false,
             is_placed: false,
-            hold: Hold::No,
+            retention: Retention::No,
             active_at: Millis(0),
         }))
     }

@@ -125,7 +125,7 @@ fn a_group_that_is_missing_on_a_node_drains_and_names_the_node() {
 fn a_group_that_no_node_has_is_forgotten_without_entries_and_fence() {
     let mut log = TestLog::new();
     let given = log.given(A, &key(1), 3);
-    log.hold(A, &key(1), given.version);
+    log.retain_stick(A, &key(1), given.version);
     for node in [A, B, C] {
         log.set_config(node, &config_of(&[1, 2]));
     }

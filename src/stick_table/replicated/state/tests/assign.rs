@@ -54,14 +54,14 @@ fn an_assign_renews_the_entry_but_never_shortens_its_life() {
     log.set_config(B, &other);
     log.given(B, &key(1), 1);
     assert_eq!(log.expires(&key(1)), 1000 + EXPIRATION);
-    assert_eq!(log.hold(A, &key(1), given.version), Outcome::Done);
+    assert_eq!(log.retain_stick(A, &key(1), given.version), Outcome::Done);
 }
 
 #[test]
 fn a_client_of_an_unusable_group_moves_only_when_every_node_knows() {
     let mut log = TestLog::new();
     let given = log.given(A, &key(1), 1);
-    log.hold(A, &key(1), given.version);
+    log.retain_stick(A, &key(1), given.version);
     log.down(&[1]);
     let fence = log.index;
     assert_eq!(log.fences(), [fence]);
@@ -73,7 +73,7 @@ fn a_client_of_an_unusable_group_moves_only_when_every_node_knows() {
     let moved = log.given(B, &key(1), 2);
     assert!(moved.created && moved.provisional);
     assert_eq!((moved.group, moved.version.0), (StickId(2), log.index));
-    assert_eq!(log.hold(A, &key(1), given.version), Outcome::Stale);
+    assert_eq!(log.retain_stick(A, &key(1), given.version), Outcome::Stale);
     let counts = log.state.entries.counts;
     assert_eq!((counts.reassignments, counts.assignments), (1, 1));
     assert_eq!((log.sticks(1), log.sticks(2)), (0, 1));
@@ -231,8 +231,8 @@ fn by_the_first_rules_only_entries_close_to_expiry_are_evicted() {
     };
     log.set_config(A, &small);
     log.set_config(B, &small);
-    let held = log.given(A, &key(1), 1);
-    log.hold(A, &key(1), held.version);
+    let retained = log.given(A, &key(1), 1);
+    log.retain_stick(A, &key(1), retained.version);
     log.given(A, &key(2), 1);
     log.given(A, &key(3), 1); // expires at the same time as key 2, but was created later
     log.pass(EXPIRATION - EXPIRATION / 4);

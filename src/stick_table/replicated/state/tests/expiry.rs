@@ -55,7 +55,7 @@ fn the_longest_expiration_does_not_overflow() {
     log.pass(1000);
     let given = log.given(A, &key(1), 1);
     assert_eq!(log.expires(&key(1)), u64::MAX - 1);
-    log.hold(A, &key(1), given.version);
+    log.retain_stick(A, &key(1), given.version);
     log.release(A, &key(1), given.version, u64::MAX);
     assert_eq!(log.expires(&key(1)), u64::MAX - 1);
 }

@@ -153,9 +153,9 @@ impl TestLog {
         }
     }
 
-    pub fn hold(&mut self, node: NodeId, key: &Key, version: Index) -> Outcome {
+    pub fn retain_stick(&mut self, node: NodeId, key: &Key, version: Index) -> Outcome {
         let key = key.clone();
-        self.op(node, Op::Hold { key, version })
+        self.op(node, Op::Retain { key, version })
     }
 
     pub fn give_up(&mut self, node: NodeId, key: &Key, version: Index) -> Outcome {

@@ -79,7 +79,7 @@ fn an_entry_with_an_open_connection_on_any_node_stays() {
     visit(&mut log, &key(2));
     assert_eq!(log.assign(A, &key(3), 1), Outcome::Fenced);
     let version = log.look(&key(1)).unwrap().version;
-    assert_eq!(log.hold(C, &key(1), version), Outcome::Done);
+    assert_eq!(log.retain_stick(C, &key(1), version), Outcome::Done);
     log.all_checked();
     assert!(log.given(A, &key(3), 1).created);
     assert!(log.look(&key(1)).is_some() && log.look(&key(2)).is_none());
@@ -198,7 +198,7 @@ fn a_client_stays_if_it_is_connected_or_its_server_is_not_dead() {
     );
     log.found(&[1], Status::Draining);
     let version = log.look(&key(1)).unwrap().version;
-    log.hold(B, &key(1), version);
+    log.retain_stick(B, &key(1), version);
     assert_eq!(
         unreached(&mut log, &key(1)),
         Outcome::Stale,
@@ -209,9 +209,9 @@ fn a_client_stays_if_it_is_connected_or_its_server_is_not_dead() {
     assert_eq!(unreached(&mut log, &key(1)), Outcome::Stale, "C drains it");
     log.set_config(C, &config_of(&[1, 2, 3]));
     assert_eq!(unreached(&mut log, &key(1)), Outcome::Done);
-    // Node C answers the idle check with an `Op::Hold`, for an open connection that it had not
+    // Node C answers the idle check with an `Op::Retain`, for an open connection that it had not
     // reported yet.
-    log.hold(C, &key(1), version);
+    log.retain_stick(C, &key(1), version);
     log.all_checked();
     assert_eq!(log.given(A, &key(1), 2).group, StickId(1));
 }
@@ -310,13 +310,13 @@ fn a_hang_up_removes_a_stick_unless_another_node_uses_it() {
     log.state.use_version(Capability::HangUps.since());
     let versions = [0, 1, 2, 3].map(|it| log.given(A, &key(it), 1).version);
     log.given(B, &key(1), 2);
-    log.hold(A, &key(2), versions[2]);
-    log.hold(A, &key(3), versions[3]);
+    log.retain_stick(A, &key(2), versions[2]);
+    log.retain_stick(A, &key(3), versions[3]);
     for (key, version) in (0..).map(key).zip(versions) {
         assert_eq!(log.op(A, Op::HungUp { key, version }), Outcome::Done);
     }
     assert_eq!(log.assign(B, &key(2), 2), Outcome::Fenced);
-    log.hold(B, &key(3), versions[3]);
+    log.retain_stick(B, &key(3), versions[3]);
     log.all_checked();
     assert_eq!(
         [0, 1, 2, 3].map(|it| log.look(&key(it)).is_some()),
@@ -325,11 +325,11 @@ fn a_hang_up_removes_a_stick_unless_another_node_uses_it() {
 }
 
 #[test]
-fn a_stick_does_not_expire_when_a_hang_up_ends_its_hold() {
+fn a_stick_does_not_expire_when_a_hang_up_ends_its_retention() {
     let mut log = TestLog::with_idle_checks(&config_of(&[1, 2, 3]));
     log.state.use_version(Capability::HangUps.since());
     let version = log.given(A, &key(1), 1).version;
-    log.hold(A, &key(1), version);
+    log.retain_stick(A, &key(1), version);
     log.pass(2 * EXPIRATION);
     let hung_up = Op::HungUp {
         key: key(1),
@@ -338,7 +338,7 @@ fn a_stick_does_not_expire_when_a_hang_up_ends_its_hold() {
     assert_eq!(log.op(A, hung_up), Outcome::Done);
     log.pass(50);
     // Node B routed a connection just before the hang-up, and reports it only now.
-    assert_eq!(log.hold(B, &key(1), version), Outcome::Done);
+    assert_eq!(log.retain_stick(B, &key(1), version), Outcome::Done);
     log.all_checked();
     assert_eq!(log.look(&key(1)).unwrap().version, version);
 }

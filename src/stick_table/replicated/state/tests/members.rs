@@ -28,10 +28,10 @@ fn before_the_first_membership_every_node_with_a_configuration_is_a_member() {
 }
 
 #[test]
-fn holds_expire_after_the_node_is_unregistered_and_a_new_hold_registers_it() {
+fn retentions_expire_after_the_node_is_unregistered_and_a_new_retention_registers_it() {
     let mut log = TestLog::new();
     let given = log.given(A, &key(1), 1);
-    log.hold(A, &key(1), given.version);
+    log.retain_stick(A, &key(1), given.version);
     log.pass(5000);
     let end = |boot| Op::Unregister { node: A, boot };
     assert_eq!(log.op(B, end(7)), Outcome::Stale, "another process");
@@ -48,16 +48,16 @@ fn holds_expire_after_the_node_is_unregistered_and_a_new_hold_registers_it() {
     log.op(B, end(1));
     let again = log.state.agreed().members[&A].unregistered_at.0;
     assert_eq!(again, ended_at, "what has ended does not end again");
-    log.hold(A, &key(1), given.version);
+    log.retain_stick(A, &key(1), given.version);
     assert_eq!(log.expires(&key(1)), u64::MAX);
     assert!(log.state.agreed().members[&A].is_registered);
 }
 
 #[test]
-fn a_member_that_leaves_holds_nothing_and_frees_its_bit() {
+fn a_member_that_leaves_retains_nothing_and_frees_its_bit() {
     let mut log = TestLog::new();
-    let held = log.given(C, &key(1), 1);
-    log.hold(C, &key(1), held.version);
+    let retained = log.given(C, &key(1), 1);
+    log.retain_stick(C, &key(1), retained.version);
     log.given(C, &key(2), 1);
     let shared = log.given(C, &key(3), 1);
     log.given(A, &key(3), 1);
@@ -106,7 +106,10 @@ fn sixty_four_members_have_a_bit_each() {
     }
     let given = log.given(nodes[0], &key(1), 1);
     for &node in &nodes {
-        assert_eq!(log.hold(node, &key(1), given.version), Outcome::Done);
+        assert_eq!(
+            log.retain_stick(node, &key(1), given.version),
+            Outcome::Done
+        );
     }
     let view = log.view(&key(1)).unwrap();
     assert_eq!(view.connections, 64);

@@ -23,7 +23,7 @@ pub struct Entry {
     pub version: u64,
     pub serial: u64,
     pub expires: u64,
-    /// The nodes that hold the stick for open connections, or that are making its first connection.
+    /// The nodes that retain the stick for open connections, or that are making its first connection.
     pub nodes: BTreeSet<NodeId>,
     pub kind: EntryPhase,
     /// The node that may move the stick to another group, until a connection is established.
@@ -63,8 +63,8 @@ impl Model {
     }
 
     fn expired(&self, entry: &Entry) -> bool {
-        let held = entry.kind == EntryPhase::Active && !entry.nodes.is_empty();
-        !held && entry.expires <= self.time
+        let retained = entry.kind == EntryPhase::Active && !entry.nodes.is_empty();
+        !retained && entry.expires <= self.time
     }
 
     fn usable(&self, group: u32) -> bool {
@@ -172,7 +172,7 @@ impl Model {
                     Outcome::Done
                 }
             },
-            Op::Hold { key, version } => match self.version(key, *version) {
+            Op::Retain { key, version } => match self.version(key, *version) {
                 Some(entry) if current && entry.removed_at == 0 => {
                     activate(entry);
                     entry.nodes.insert(from);
@@ -370,11 +370,11 @@ impl Model {
     }
 
     fn evict(&mut self) -> bool {
-        let unheld = self
+        let unretained = self
             .entries
             .iter()
             .filter(|entry| entry.kind != EntryPhase::Active || entry.nodes.is_empty());
-        let first = unheld.min_by_key(|entry| (entry.expires, entry.serial));
+        let first = unretained.min_by_key(|entry| (entry.expires, entry.serial));
         let Some((serial, left)) = first.map(|entry| (entry.serial, entry.expires - self.time))
         else {
             return false;

@@ -60,11 +60,11 @@ fn an_entry_is_removed_when_all_its_users_have_given_up() {
 }
 
 #[test]
-fn a_held_entry_does_not_expire() {
+fn a_retained_entry_does_not_expire() {
     let mut log = TestLog::new();
     let given = log.given(A, &key(1), 1);
-    log.hold(A, &key(1), given.version);
-    log.hold(B, &key(1), given.version);
+    log.retain_stick(A, &key(1), given.version);
+    log.retain_stick(B, &key(1), given.version);
     assert_eq!(log.expires(&key(1)), u64::MAX);
     log.pass(10 * EXPIRATION);
     log.release(A, &key(1), given.version, log.time);
@@ -79,7 +79,7 @@ fn a_held_entry_does_not_expire() {
 fn a_released_entry_lives_for_at_least_five_sixths_of_the_expiration() {
     let mut log = TestLog::new();
     let given = log.given(A, &key(1), 1);
-    log.hold(A, &key(1), given.version);
+    log.retain_stick(A, &key(1), given.version);
     log.pass(10 * EXPIRATION);
     log.release(A, &key(1), given.version, 5);
     assert_eq!(log.expires(&key(1)), log.time + EXPIRATION / 6 * 5);
@@ -101,20 +101,20 @@ fn activity_is_capped_at_now_and_never_shortens_a_life() {
 }
 
 #[test]
-fn holds_and_releases_of_an_earlier_process_do_not_count() {
+fn retentions_and_releases_of_an_earlier_process_do_not_count() {
     let mut log = TestLog::new();
     let given = log.given(A, &key(1), 1);
     let (key, version) = (key(1), given.version);
-    log.hold(A, &key, version);
+    log.retain_stick(A, &key, version);
     log.boots.insert(A, 2);
-    let early = log.hold(A, &key, version);
+    let early = log.retain_stick(A, &key, version);
     assert_eq!(early, Outcome::Stale, "it has not stated anything yet");
     log.pass(1000);
     log.set_config(A, &config_of(&[1, 2, 3]));
     assert_eq!(log.expires(&key), 1000 + EXPIRATION);
-    log.hold(A, &key, version);
+    log.retain_stick(A, &key, version);
     log.boots.insert(A, 1);
-    assert_eq!(log.hold(A, &key, version), Outcome::Stale);
+    assert_eq!(log.retain_stick(A, &key, version), Outcome::Stale);
     assert_eq!(log.release(A, &key, version, 0), Outcome::Stale);
     assert_eq!(log.expires(&key), u64::MAX);
 }
@@ -123,13 +123,13 @@ fn holds_and_releases_of_an_earlier_process_do_not_count() {
 fn a_removed_entry_disappears_when_every_node_knows() {
     let mut log = TestLog::new();
     let given = log.given(A, &key(1), 1);
-    log.hold(A, &key(1), given.version);
+    log.retain_stick(A, &key(1), given.version);
     assert_eq!(log.remove(&key(1)), Outcome::Done);
     let removed_at = log.index;
     assert!(log.look(&key(1)).unwrap().removed);
     assert_eq!(log.fences(), [removed_at]);
     assert_eq!(log.assign(B, &key(1), 2), Outcome::Fenced);
-    assert_eq!(log.hold(B, &key(1), given.version), Outcome::Stale);
+    assert_eq!(log.retain_stick(B, &key(1), given.version), Outcome::Stale);
     assert_eq!(log.renew(B, &key(1), given.version, 0), Outcome::Stale);
     assert_eq!(log.remove(&key(1)), Outcome::Done);
     assert_eq!(log.fences(), [removed_at], "removed once");

@@ -5,14 +5,14 @@ use crate::groups::StickId;
 use crate::stick_table::replicated::capability::Capability;
 use crate::stick_table::replicated::ops::{Op, Outcome};
 
-/// Creates a cluster in which client 1 has group 1. If `is_held`, the client has an open connection
+/// Creates a cluster in which client 1 has group 1. If `is_retained`, the client has an open connection
 /// on node B; otherwise that connection has closed.
-fn with_client(is_held: bool) -> TestLog {
+fn with_client(is_retained: bool) -> TestLog {
     let mut log = TestLog::with_idle_checks(&config_of(&[1, 2, 3]));
     log.state.use_version(Capability::Questions.since());
     let version = log.given(B, &key(1), 1).version;
-    if is_held {
-        log.hold(B, &key(1), version);
+    if is_retained {
+        log.retain_stick(B, &key(1), version);
     } else {
         log.renew(B, &key(1), version, 0);
     }
@@ -46,7 +46,7 @@ fn a_connection_that_begins_meanwhile_keeps_the_client_where_it_is() {
     assert_eq!(place(&mut log, 1, 2, false), Err(Outcome::Fenced));
     let given = log.given(C, &key(1), 3);
     assert_eq!(given.group, StickId(1));
-    log.hold(C, &key(1), given.version);
+    log.retain_stick(C, &key(1), given.version);
     log.all_checked();
     assert_eq!(place(&mut log, 1, 2, false), Err(Outcome::Stale));
     assert_eq!(place(&mut log, 1, 1, false), Ok(1));
@@ -57,7 +57,7 @@ fn with_close_the_client_waits_for_all_nodes_even_if_the_operator_is_gone() {
     let mut log = with_client(true);
     let old = log.look(&key(1)).unwrap().version;
     assert_eq!(place(&mut log, 1, 2, true), Err(Outcome::Fenced));
-    assert_eq!(log.hold(B, &key(1), old), Outcome::Stale);
+    assert_eq!(log.retain_stick(B, &key(1), old), Outcome::Stale);
     log.checked(A);
     log.checked(C);
     assert_eq!(log.assign(C, &key(1), 3), Outcome::Fenced);

@@ -146,7 +146,7 @@ impl Act {
                         to: StickId(to),
                     },
                     1 => Op::GiveUp { key, version },
-                    2 => Op::Hold { key, version },
+                    2 => Op::Retain { key, version },
                     3 => Op::Renew {
                         key,
                         version,

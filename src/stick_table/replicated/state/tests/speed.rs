@@ -111,7 +111,7 @@ fn measure(is_sliced: bool) {
     other.state.restore(&mut &bytes[..]).unwrap();
     println!("  restored           {:?}", begin.elapsed());
     let given = log.given(A, &key(1), 1);
-    log.hold(A, &key(1), given.version);
+    log.retain_stick(A, &key(1), given.version);
     let begin = Instant::now();
     log.op(B, Op::Unregister { node: A, boot: 1 });
     println!("  unregister a node  {:?}", begin.elapsed());

@@ -89,7 +89,7 @@ impl TestLog {
 }
 
 #[test]
-fn a_sender_keeps_its_group_for_an_expiration_and_holds_nothing() {
+fn a_sender_keeps_its_group_for_an_expiration_and_retains_nothing() {
     let mut log = small(10, StickTableFull::Refuse);
     log.send(1);
     let version = log.look(&key(1)).unwrap().version;
@@ -121,7 +121,7 @@ fn only_an_established_connection_makes_a_client_answered() {
     );
     assert!((1..=3).all(|number| log.is_unanswered(number)));
     log.answer(1);
-    log.hold(A, &key(2), versions[1]);
+    log.retain_stick(A, &key(2), versions[1]);
     log.release(A, &key(3), versions[2], 0);
     for number in 1..=3 {
         log.deliver(number);

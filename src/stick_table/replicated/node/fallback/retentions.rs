@@ -1,10 +1,10 @@
-//! Reviews the holds that a node has left in the log, while it serves alone but reaches a leader.
+//! Reviews the retentions that a node has left in the log, while it serves alone but reaches a leader.
 //!
 //! A lone node reports no connections, and the leader does not unregister a node that it still
-//! hears. So the node's holds outlive their connections for as long as a link keeps failing. That
+//! hears. So the node's retentions outlive their connections for as long as a link keeps failing. That
 //! protects sticks that the node still uses, but it would keep clients at a dead server.
 //!
-//! The node therefore releases a hold without a connection if health checks have taken the group
+//! The node therefore releases a retention without a connection if health checks have taken the group
 //! out, or the node has moved or removed the client. The server may still work or come back, so from
 //! then on the node reports the stick's use.
 
@@ -27,28 +27,32 @@ use crate::util::locks::Lock;
 /// The time within which the leader unregisters a node that has gone silent. That extends the life
 /// of every stick with open connections on the node, and such an extension must not be mistaken for
 /// activity of the client.
-const HOLDS_END_WITHIN: Duration = REGISTRATION_TIMEOUT.saturating_add(Duration::from_secs(2));
+const RETENTIONS_END_WITHIN: Duration = REGISTRATION_TIMEOUT.saturating_add(Duration::from_secs(2));
 
-/// The clients whose holds this node has released at some time while it served alone. Each has a
+/// The clients whose retentions this node has released at some time while it served alone. Each has a
 /// log time up to which no other node is known to have served the client.
 pub(super) type Released = HashMap<Key, LogTime>;
 
 impl Fallback {
     /// Returns the operations that are due for the sticks in a part of the replica. Moves `cursor`
     /// to the next part if the operations fit into one batch. The cursor wraps around.
-    pub(in super::super) fn review_holds(&self, cursor: &mut Cursor) -> Vec<Op> {
+    pub(in super::super) fn review_retentions(&self, cursor: &mut Cursor) -> Vec<Op> {
         let own_bit = self.cx.replica.bit_of(self.cx.identity.node);
-        let is_held = |stick: &Entry| stick.holders() & own_bit != 0;
+        let is_retained = |stick: &Entry| stick.retainers() & own_bit != 0;
         let (released, mut sticks) = (self.released.locked(), Vec::new());
         let was_released =
             |stick: &Entry| !released.is_empty() && released.contains_key(&stick.key().to_key());
         let next = self.visit_replica(*cursor, |stick| {
-            if !stick.is_removed() && (is_held(stick) || was_released(stick)) {
+            if !stick.is_removed() && (is_retained(stick) || was_released(stick)) {
                 sticks.push(stick.clone());
             }
         });
         drop(released);
-        let ops = Vec::from_iter(sticks.iter().filter_map(|it| self.review(it, is_held(it))));
+        let ops = Vec::from_iter(
+            sticks
+                .iter()
+                .filter_map(|it| self.review(it, is_retained(it))),
+        );
         if batch_length(ops.iter()) >= ops.len() {
             *cursor = next.unwrap_or(Cursor::START);
         }
@@ -56,21 +60,21 @@ impl Fallback {
     }
 
     /// Returns the log time after which any activity in the client's stick is a majority's. Earlier
-    /// activity may be this node's own, a copy of it, or the end of its hold.
+    /// activity may be this node's own, a copy of it, or the end of its retention.
     pub(super) fn majority_since(&self, key: &Key, absence: Absence) -> LogTime {
         let released = self.released.locked().get(key).copied();
-        let since = released.unwrap_or(LogTime(absence.log_time_ms + in_ms(HOLDS_END_WITHIN)));
+        let since = released.unwrap_or(LogTime(absence.log_time_ms + in_ms(RETENTIONS_END_WITHIN)));
         self.change_of(key).map_or(since, |it| it.max(since))
     }
 
-    /// Returns the operation that is due for a stick that this node holds, or has released.
-    fn review(&self, stick: &Entry, is_held: bool) -> Option<Op> {
+    /// Returns the operation that is due for a stick that this node retains, or has released.
+    fn review(&self, stick: &Entry, is_retained: bool) -> Option<Op> {
         let (key, version) = (stick.key().to_key(), stick.version);
         let is_open = |it: &LocalEntry| it.group == stick.group && it.open > 0;
         if self.records.has_entry(stick.key(), is_open) {
-            return (!is_held).then_some(Op::Hold { key, version });
+            return (!is_retained).then_some(Op::Retain { key, version });
         }
-        if is_held {
+        if is_retained {
             let is_out = self.cx.replica.peek_agreed().is_out_by_checks(stick.group);
             if !is_out && self.change_of(&key).is_none() {
                 return None;
