@@ -27,7 +27,14 @@ const HEADINGS: [(&str, &[&str]); 5] = [
     ("See what happens", &["status", "explain", "log"]),
     (
         "Manage servers and clients",
-        &["drain", "disable", "enable", "sticks", "connections"],
+        &[
+            "drain",
+            "disable",
+            "enable",
+            "sticks",
+            "connections",
+            "check-list",
+        ],
     ),
     ("Manage a cluster", &["evacuate", "cluster"]),
 ];
@@ -63,6 +70,7 @@ Examples:
   tcpffee run my.toml --state state   run in the foreground, as any user: all files in ./state
   tcpffee reload                      apply the changed file; no connection is cut
   tcpffee reload --dry-run            show what it would change, and how many clients would move
+  tcpffee reload --lists              read only the files of allow_file and deny_file again
   tcpffee explain 192.0.2.7           show why this client can or cannot connect
   tcpffee stop                        stop the process, and return when it has ended
   tcpffee status --watch              health, groups, clients and connections, every second
@@ -174,6 +182,15 @@ pub(crate) enum Task {
     Run(ConfigFile),
     /// Check the configuration: print a summary, or everything that is wrong with it
     Check(ConfigFile),
+    /// Check a downloaded list for `allow_file` or `deny_file`
+    ///
+    /// Exits with 0 if the file has an entry, has no bad line, and is within the limits. The command
+    /// needs no running process, and reads no configuration.
+    CheckList {
+        /// The file, with one address or network on each line
+        #[arg(value_hint = ValueHint::FilePath)]
+        file: PathBuf,
+    },
     /// A command that changes something in the running process, such as `reload` or `stop`.
     #[command(flatten)]
     Order(Order),
@@ -424,6 +441,7 @@ impl Task {
             Task::Run(_)
             | Task::Check(_)
             | Task::Order(Order::ReloadWith { dry_run: true, .. }) => None,
+            Task::CheckList { .. } => Some("`check-list` reads no configuration"),
             Task::Demo => Some("`demo` has a configuration of its own"),
             Task::Order(_)
             | Task::Drain(_)

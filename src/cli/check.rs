@@ -1,4 +1,5 @@
-//! `tcpffee check`: prints a summary of the configuration, or all of its errors.
+//! `tcpffee check`: prints a summary of the configuration, or all of its errors. `tcpffee check-list`
+//! does the same for one list of clients.
 
 use std::collections::BTreeMap;
 use std::fmt::{Display, Write};
@@ -9,8 +10,8 @@ use std::sync::Arc;
 use super::Exit;
 use super::output::{print, print_error};
 use crate::config::{
-    self, GroupId, GroupSettings, HealthCheck, IdleScope, KeyType, Problems, ProcessSettings,
-    Protocol, ServiceSettings, StateDir, show_ports, show_ranges,
+    self, GroupId, GroupSettings, HealthCheck, IdleScope, KeyType, ListFile, Problems,
+    ProcessSettings, Protocol, ServiceSettings, StateDir, show_ports, show_ranges,
 };
 use crate::groups::saved_groups::SavedGroups;
 use crate::groups::{GroupRegistry, SharedStatus, Status};
@@ -67,6 +68,21 @@ pub fn check(state: &StateDir, config_path: Option<&Path>) -> ExitCode {
         &warnings,
     ));
     Exit::Done.into()
+}
+
+/// Checks a file for `allow_file` or `deny_file`. A file without entries is refused for both, because a
+/// failed download looks like that.
+pub(super) fn check_list(path: &Path) -> ExitCode {
+    match ListFile::read(path).and_then(|list| list.expect_entries().map(|()| list)) {
+        Ok(list) => {
+            print(&format!("{list} is valid"));
+            Exit::Done.into()
+        }
+        Err(why) => {
+            print_error(&why);
+            Exit::Refused.into()
+        }
+    }
 }
 
 fn print_problems(name: &str, problems: &Problems) {
@@ -218,6 +234,10 @@ fn optional_rows(file: &ProcessSettings, config: &ServiceSettings) -> Vec<(&'sta
         if !parts.is_empty() {
             clients.push(format!("{words} {}", parts.join(" and ")));
         }
+    }
+    if !config.deny_file.is_empty() && !config.deny_file_except.is_empty() {
+        let exempt = first_of(&config.deny_file_except.get().networks);
+        clients.push(format!("no deny_file for {exempt}"));
     }
     if let Some(max) = config.max_connections_per_client {
         clients.push(format!("at most {max} connections each"));

@@ -28,6 +28,7 @@ pub fn main() -> ExitCode {
                 .or_else(|| state.config_path_for_subcommand());
             cli::check(&state, path.as_deref())
         }
+        Task::CheckList { file } => cli::check::check_list(&file),
         Task::Status {
             json,
             watch,

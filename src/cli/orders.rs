@@ -33,6 +33,7 @@ pub(super) fn preview_reload(state: &StateDir, file: Option<&Path>) -> ExitCode 
             state,
             Order::ReloadWith {
                 dry_run: true,
+                lists: false,
                 draft,
             }
             .into(),

@@ -1,111 +1,186 @@
-//! Combines `allow` with `allow_file`, and `deny` with `deny_file`, and checks these settings.
+//! Decides which addresses a service's `allow` and `deny` accept, together with their files. Also
+//! checks these settings.
 
 use std::net::IpAddr;
 use std::sync::Arc;
 
 use super::addresses::IpNetwork;
 use super::list_files::ListFile;
-use super::networks::{Listed, MAX_NETWORKS, NetworkList};
+use super::networks::{Listed, NetworkList};
 use super::service_settings::ServiceSettings;
 use super::table::Table;
 
-/// The networks of `allow` or `deny`, and those of its file. Each part has the key of its setting.
-/// The parts are not merged, so that services with different lists can share one file.
-#[derive(Debug)]
-pub(crate) struct AccessList(Vec<(&'static str, Arc<Listed>)>);
+/// The kind of host that an address belongs to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Role {
+    Client,
+    /// A load balancer that sends a PROXY protocol header. `deny_file` does not apply to its own
+    /// address, because some published lists have the private networks.
+    Balancer,
+}
 
-impl AccessList {
-    fn new(keys: [&'static str; 2], list: &NetworkList, file: Option<&ListFile>) -> AccessList {
-        let parts = keys.into_iter().zip([Some(list), file.map(|it| &it.list)]);
-        let parts = parts.filter_map(|(key, list)| Some((key, list?.get())));
-        AccessList(parts.filter(|it| !it.1.networks.is_empty()).collect())
+/// The reason why a service rejects an address.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Rejection {
+    InDeny,
+    InDenyFile,
+    NotInAllow,
+}
+
+/// The networks of one setting, with a part for each of its files. The parts are not merged, so that
+/// services with different settings can share one file. No part is empty.
+#[derive(Debug)]
+struct Parts(Vec<Arc<Listed>>);
+
+impl Parts {
+    fn new(lists: impl IntoIterator<Item = Arc<Listed>>) -> Parts {
+        let filled = lists.into_iter().filter(|it| !it.networks.is_empty());
+        Parts(filled.collect())
     }
 
-    pub fn is_empty(&self) -> bool {
+    fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Returns the key of the setting that has a network with `ip`.
-    pub fn key_with(&self, ip: IpAddr) -> Option<&'static str> {
-        let found = self.0.iter().find(|it| it.1.sorted.contains(ip));
-        found.map(|it| it.0)
+    fn contains(&self, ip: IpAddr) -> bool {
+        self.0.iter().any(|it| it.sorted.contains(ip))
     }
 
-    /// Returns all networks, each with the key of its setting.
-    pub fn networks(&self) -> impl Iterator<Item = (&'static str, &IpNetwork)> {
-        let parts = self.0.iter();
-        parts.flat_map(|(key, list)| list.networks.iter().map(|it| (*key, it)))
-    }
-
-    /// Returns whether one of the networks contains all of `network`.
-    pub(super) fn covers(&self, network: &IpNetwork) -> bool {
-        self.0.iter().any(|it| it.1.sorted.covers(network))
+    fn covers(&self, network: &IpNetwork) -> bool {
+        self.0.iter().any(|it| it.sorted.covers(network))
     }
 
     fn overlaps(&self, network: &IpNetwork) -> bool {
-        self.0.iter().any(|it| it.1.sorted.overlaps(network))
+        self.0.iter().any(|it| it.sorted.overlaps(network))
     }
 
-    /// Returns the networks of the setting `key`.
-    fn of_key(&self, key: &str) -> &[IpNetwork] {
-        let found = self.0.iter().find(|it| it.0 == key);
-        found.map_or_default(|it| &it.1.networks[..])
+    fn networks(&self) -> impl Iterator<Item = &IpNetwork> {
+        self.0.iter().flat_map(|it| &it.networks)
+    }
+
+    /// Returns the networks of the parts that `other` does not share. Hundreds of services can name
+    /// one long file, and comparing the file with itself for each of them would take seconds.
+    fn networks_beyond<'a>(&'a self, other: &'a Parts) -> impl Iterator<Item = &'a IpNetwork> {
+        let is_own = |part: &&Arc<Listed>| !other.0.iter().any(|it| Arc::ptr_eq(it, part));
+        self.0.iter().filter(is_own).flat_map(|it| &it.networks)
     }
 }
 
-pub(super) const ALLOW_KEYS: [&str; 2] = ["allow", "allow_file"];
-pub(super) const DENY_KEYS: [&str; 2] = ["deny", "deny_file"];
+/// The lists that decide which addresses a service accepts.
+#[derive(Debug)]
+pub(crate) struct Access {
+    allow: Parts,
+    allow_file: Parts,
+    deny: Parts,
+    deny_file: Parts,
+    deny_file_except: Parts,
+}
+
+impl Access {
+    /// Takes the service's lists as they are now. Later reloads do not change the result.
+    pub fn of(service: &ServiceSettings) -> Access {
+        let of_files = |files: &[ListFile]| Parts::new(files.iter().map(|it| it.list().get()));
+        Access {
+            allow: Parts::new([service.allow.get()]),
+            allow_file: of_files(&service.allow_file),
+            deny: Parts::new([service.deny.get()]),
+            deny_file: of_files(&service.deny_file),
+            deny_file_except: Parts::new([service.deny_file_except.get()]),
+        }
+    }
+
+    /// Returns why the address is rejected, or `None` if it is accepted.
+    pub fn rejection(&self, ip: IpAddr, role: Role) -> Option<Rejection> {
+        if self.deny.contains(ip) {
+            Some(Rejection::InDeny)
+        } else if role == Role::Client
+            && self.deny_file.contains(ip)
+            && !self.deny_file_except.contains(ip)
+        {
+            Some(Rejection::InDenyFile)
+        } else if self.allows_all() || self.allow.contains(ip) || self.allow_file.contains(ip) {
+            None
+        } else {
+            Some(Rejection::NotInAllow)
+        }
+    }
+
+    /// Returns a sentence that says why a client with this address is rejected, or `None` if it is
+    /// accepted.
+    pub fn explain(&self, ip: IpAddr) -> Option<String> {
+        let (key, parts) = match self.rejection(ip, Role::Client)? {
+            Rejection::InDeny => ("deny", &self.deny),
+            Rejection::InDenyFile => ("deny_file", &self.deny_file),
+            Rejection::NotInAllow if self.allow_file.is_empty() => {
+                return Some("no entry of allow has this address".to_owned());
+            }
+            Rejection::NotInAllow => {
+                return Some("no entry of allow or allow_file has this address".to_owned());
+            }
+        };
+        let entry = parts.0.iter().find_map(|it| it.sorted.widest_with(ip))?;
+        Some(format!("{key} has {entry}"))
+    }
+
+    fn allows_all(&self) -> bool {
+        self.allow.is_empty() && self.allow_file.is_empty()
+    }
+
+    /// Returns whether `deny` has all of `network`.
+    pub(super) fn is_in_deny(&self, network: &IpNetwork) -> bool {
+        self.deny.covers(network)
+    }
+
+    /// Returns whether `deny` or `deny_file` rejects every client in `network`.
+    pub(super) fn denies(&self, network: &IpNetwork) -> bool {
+        self.deny.covers(network)
+            || (self.deny_file.covers(network) && !self.deny_file_except.overlaps(network))
+    }
+
+    /// Returns whether `allow` or `allow_file` has entries, and all of them are denied.
+    pub(super) fn denies_all_allowed(&self) -> bool {
+        let mut allowed = self.allow.networks().chain(self.allow_file.networks());
+        !self.allows_all() && allowed.all(|it| self.denies(it))
+    }
+
+    /// Returns whether some client in `network` may be accepted.
+    fn admits_part_of(&self, network: &IpNetwork) -> bool {
+        (self.allows_all() || self.allow.overlaps(network) || self.allow_file.overlaps(network))
+            && !self.denies(network)
+    }
+}
 
 impl ServiceSettings {
-    /// Returns the networks whose clients are accepted. If there are none, all clients are.
-    pub fn allowed(&self) -> AccessList {
-        AccessList::new(ALLOW_KEYS, &self.allow, self.allow_file.as_ref())
-    }
-
-    /// Returns the networks whose clients are rejected.
-    pub fn denied(&self) -> AccessList {
-        AccessList::new(DENY_KEYS, &self.deny, self.deny_file.as_ref())
-    }
-
     /// Returns the lists of `allow`, `deny` and their files.
-    pub fn access_lists(&self) -> impl Iterator<Item = &NetworkList> {
+    pub fn access_lists(&self) -> impl Iterator<Item = NetworkList> {
         let files = self.allow_file.iter().chain(&self.deny_file);
-        [&self.allow, &self.deny]
+        [self.allow.clone(), self.deny.clone()]
             .into_iter()
-            .chain(files.map(|it| &it.list))
+            .chain(files.map(ListFile::list))
     }
 }
 
-/// Reports an `allow_file` without entries, and lists that are too long together with their files.
-pub(super) fn check_files(table: &Table<'_>, config: &ServiceSettings) {
-    if let Some(file) = config.allow_file.as_ref().filter(|it| it.list.is_empty())
-        && let Some(entry) = table.own("allow_file")
-    {
-        entry.error(format!(
-            "{file} is empty, as after a failed download; to accept all clients, remove allow_file"
-        ));
-    }
-    for (keys, list) in [(ALLOW_KEYS, config.allowed()), (DENY_KEYS, config.denied())] {
-        let Some(entry) = keys.iter().find_map(|key| table.own(key)) else {
-            continue;
-        };
-        let [listed, of_file] = keys.map(|key| list.of_key(key));
-        let further = listed
-            .iter()
-            .filter(|it| of_file.binary_search(it).is_err());
-        let count = of_file.len() + further.count();
-        if count > MAX_NETWORKS {
-            let [key, file_key] = keys;
-            entry.error(format!(
-                "{key} and {file_key} have {count} networks together, expected at most {MAX_NETWORKS}"
-            ));
+/// Returns whether a service inherits the top level's `allow_file`. It does not if its own `allow` has
+/// entries, because the file would open the service to further clients.
+pub(super) fn inherits_allow_file(table: &Table<'_>) -> bool {
+    table.own("allow").is_none() || table.elements_of("allow").is_empty()
+}
+
+/// Reports each file without entries in a service's own `allow_file`.
+pub(super) fn check_allow_files(table: &Table<'_>, config: &ServiceSettings) {
+    let Some(entry) = table.own("allow_file") else {
+        return;
+    };
+    for file in &config.allow_file {
+        if let Err(why) = file.expect_entries() {
+            entry.error(format!("{why}; to accept all clients, remove allow_file"));
         }
     }
 }
 
 /// Warns if a service's own lists admit clients that the top level's lists reject. A service's
 /// setting replaces the top level's, but operators often expect it to be added. The reverse holds
-/// for a service's own `allow`, which does not replace the top level's `allow_file`.
+/// for a service's own `allow_file`, which does not replace the top level's `allow`.
 pub(super) fn warn_of_replaced_lists(
     table: &Table<'_>,
     config: &ServiceSettings,
@@ -114,34 +189,35 @@ pub(super) fn warn_of_replaced_lists(
     if config.name.is_none() {
         return;
     }
-    let (allow, deny) = (config.allowed(), config.denied());
-    let (top_allow, top_deny) = (top.allowed(), top.denied());
-    let gets_in = |network: &&IpNetwork| {
-        !deny.covers(network) && (allow.is_empty() || allow.overlaps(network))
-    };
-    for key in DENY_KEYS {
+    let (own, top) = (Access::of(config), Access::of(top));
+    let gets_in = |network: &&IpNetwork| own.admits_part_of(network);
+    for (key, of_service, of_top) in [
+        ("deny", &own.deny, &top.deny),
+        ("deny_file", &own.deny_file, &top.deny_file),
+    ] {
         if let Some(entry) = table.own(key)
-            && let Some(network) = top_deny.of_key(key).iter().find(gets_in)
+            && let Some(network) = of_top.networks_beyond(of_service).find(gets_in)
         {
             entry.warn(format!("replaces the top level's {key}, so {network} may use this service; to keep it out, list it here too"));
         }
     }
-    let [list, file] = ALLOW_KEYS;
-    for (own, inherited, none) in [(list, file, r#""""#), (file, list, "[]")] {
-        if let Some(entry) = table.own(own).filter(|_| !allow.of_key(own).is_empty())
-            && table.own(inherited).is_none()
-            && let Some(network) = allow.of_key(inherited).iter().find(gets_in)
-        {
-            entry.warn(format!("adds to the top level's {inherited}, so {network} may use this service too; to prevent that, set {inherited} = {none} here, or else repeat the top level's value"));
-        }
+    if let Some(entry) = table.own("allow_file")
+        && !own.allow_file.is_empty()
+        && table.own("allow").is_none()
+        && let Some(network) = own.allow.networks().find(gets_in)
+    {
+        entry.warn(format!("adds to the top level's allow, so {network} may use this service too; to prevent that, set allow = [] here, or else repeat the top level's value"));
     }
-    for key in ALLOW_KEYS {
-        let Some(entry) = table.own(key).filter(|_| !top_allow.of_key(key).is_empty()) else {
+    for (key, of_service, of_top) in [
+        ("allow", &own.allow, &top.allow),
+        ("allow_file", &own.allow_file, &top.allow_file),
+    ] {
+        let Some(entry) = table.own(key).filter(|_| !of_top.is_empty()) else {
             continue;
         };
-        let mut admitted = allow.of_key(key).iter().filter(gets_in);
-        let added = admitted.find(|it| !top_allow.covers(it));
-        if added.is_some() || allow.is_empty() {
+        let mut admitted = of_service.networks_beyond(of_top).filter(gets_in);
+        let added = admitted.find(|it| !top.allow.covers(it) && !top.allow_file.covers(it));
+        if added.is_some() || own.allows_all() {
             let added = added.map_or("every address".to_owned(), ToString::to_string);
             entry.warn(format!("replaces the top level's {key}, so {added} may use this service; if that is meant, set {key} in each service instead"));
         }

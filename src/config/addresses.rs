@@ -409,7 +409,7 @@ pub(super) fn bits(ip: IpAddr) -> u128 {
     }
 }
 
-fn from_bits(bits: u128, is_v4: bool) -> IpAddr {
+pub(super) fn from_bits(bits: u128, is_v4: bool) -> IpAddr {
     match u32::try_from(bits) {
         Ok(bits) if is_v4 => IpAddr::V4(bits.into()),
         _ => IpAddr::V6(bits.into()),

@@ -14,7 +14,7 @@ use rustls::sign::CertifiedKey;
 use rustls::{Error, InconsistentKeys, RootCertStore};
 
 use super::healthchecks::HealthCheck;
-use super::load::named_file_text;
+use super::load::read_named_file;
 use super::table::Table;
 use super::text::BYTE_ORDER_MARK;
 use crate::util::counted;
@@ -199,7 +199,8 @@ fn certificates_in(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> 
 /// lack line ends.
 fn pem_text(path: &Path) -> Result<String, String> {
     const MAX_PEM_BYTES: u64 = 4 << 20;
-    let text = named_file_text(path, MAX_PEM_BYTES)?.replace(BYTE_ORDER_MARK, "\n");
+    let (text, _) = read_named_file(path, MAX_PEM_BYTES)?;
+    let text = text.replace(BYTE_ORDER_MARK, "\n");
     let text = text.replace("-----BEGIN ", "\n-----BEGIN ");
     Ok(Vec::from_iter(text.lines().map(str::trim)).join("\n"))
 }

@@ -318,28 +318,33 @@ impl Changes {
         }
     }
 
-    /// Records how many networks came and went in each `allow_file` and `deny_file`. A change that
-    /// several services share is listed once, for the top level if that has it.
+    /// Records the files that came and went in each `allow_file` and `deny_file`, and how many networks
+    /// came and went in the other files. Files are compared by path, so their order does not matter. A
+    /// change that several services share is listed once, for the top level if that has it.
     fn list_files(&mut self, old: &ProcessSettings, new: &ProcessSettings) {
-        let mut listed = Vec::new();
+        let mut listed = BTreeSet::new();
         for to in &new.services {
             let Some(from) = old.service(to.id) else {
                 continue;
             };
-            for change @ (key, before, now) in [
+            for (key, old_files, new_files) in [
                 ("allow_file", &from.allow_file, &to.allow_file),
                 ("deny_file", &from.deny_file, &to.deny_file),
             ] {
-                if before == now || listed.contains(&change) {
-                    continue;
+                for path in old_files.iter().chain(new_files).map(|it| &it.path) {
+                    let [before, now] =
+                        [old_files, new_files].map(|all| all.iter().find(|it| it.path == *path));
+                    if before == now || !listed.insert((key, path, before.is_some(), now.is_some()))
+                    {
+                        continue;
+                    }
+                    let shown = now.map(|now| match before {
+                        Some(before) => now.describe_after(before),
+                        None => now.to_string(),
+                    });
+                    let before = before.map(ToString::to_string);
+                    self.add(to.prefix() + key, TakesEffect::Live, before, shown);
                 }
-                listed.push(change);
-                let shown = now.as_ref().map(|now| match before {
-                    Some(before) => now.describe_after(before),
-                    None => now.to_string(),
-                });
-                let before = before.as_ref().map(ToString::to_string);
-                self.add(to.prefix() + key, TakesEffect::Live, before, shown);
             }
         }
     }

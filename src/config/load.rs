@@ -1,7 +1,7 @@
 //! Reads a configuration file into [`ProcessSettings`], or into a list of all its problems.
 
 use std::collections::BTreeMap;
-use std::fs::OpenOptions;
+use std::fs::{Metadata, OpenOptions};
 use std::io;
 use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
@@ -72,12 +72,17 @@ pub(crate) struct FileStamp {
 
 impl FileStamp {
     pub fn of(path: &Path) -> Option<FileStamp> {
-        let file = path.metadata().ok()?;
-        Some(FileStamp {
+        Some(FileStamp::from(&path.metadata().ok()?))
+    }
+}
+
+impl From<&Metadata> for FileStamp {
+    fn from(file: &Metadata) -> FileStamp {
+        FileStamp {
             inode: file.ino(),
             size: file.size(),
             changed: (file.ctime(), file.ctime_nsec()),
-        })
+        }
     }
 }
 
@@ -106,20 +111,28 @@ fn read_bytes(path: &Path) -> Result<Vec<u8>, String> {
     }
 }
 
-/// Reads a text file that a setting names. Bytes that are not UTF-8 are replaced, because a comment may
-/// have any encoding. The error is a sentence that begins with the path.
-pub(super) fn named_file_text(path: &Path, max_bytes: u64) -> Result<String, String> {
+/// Reads a text file that a setting names, and returns the text with the file's metadata. Bytes that are
+/// not UTF-8 are replaced, because a comment may have any encoding. The error is a sentence that begins
+/// with the path.
+pub(super) fn read_named_file(path: &Path, max_bytes: u64) -> Result<(String, Metadata), String> {
     let unreadable = |error| format!("{path:?} cannot be read: {error}");
+    let oversized = || format!("{path:?} {}", too_large(max_bytes));
     // Accept only regular files, because opening a pipe would block.
     if !path.metadata().map_err(unreadable)?.is_file() {
         return Err(format!("{path:?} is not a regular file"));
     }
     let file = std::fs::File::open(path).map_err(unreadable)?;
+    let metadata = file.metadata().map_err(unreadable)?;
+    if metadata.len() > max_bytes {
+        return Err(oversized());
+    }
+    // The file may grow while it is read.
     let bytes = read_at_most(file, max_bytes + 1).map_err(unreadable)?;
     if bytes.len() as u64 > max_bytes {
-        return Err(format!("{path:?} {}", too_large(max_bytes)));
+        return Err(oversized());
     }
-    Ok(text::decode(bytes.clone()).unwrap_or_else(|_| String::from_utf8_lossy(&bytes).into()))
+    let text = text::decode_lossy(bytes).map_err(|why| format!("{path:?} {why}"))?;
+    Ok((text, metadata))
 }
 
 pub(super) fn too_large(max_bytes: u64) -> String {
@@ -167,7 +180,7 @@ pub(super) fn load_with(
         }
         Some(config)
     });
-    parser_memory::release_after(text);
+    parser_memory::release_after(text.len());
     let mut warnings = env.warnings.clone();
     warnings.extend(report.finish()?);
     let config = config.expect("without errors there is a configuration");

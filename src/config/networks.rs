@@ -1,8 +1,9 @@
 //! Stores lists of networks, such as `allow`, `deny` and `accept_proxy_from`.
 //!
 //! The lists may be long, and are searched at every accept. So each list is stored as sorted,
-//! non-overlapping ranges. A binary search then takes 18 comparisons for 200,000 networks.
+//! non-overlapping ranges. A binary search then takes 20 comparisons for a million networks.
 
+use std::cmp::Reverse;
 use std::collections::HashSet;
 use std::hash::{BuildHasher, RandomState};
 use std::net::IpAddr;
@@ -10,12 +11,13 @@ use std::sync::{Arc, LazyLock};
 
 use arc_swap::ArcSwap;
 
-use super::addresses::{IpNetwork, bits, family_bits};
+use super::addresses::{IpNetwork, bits, family_bits, from_bits};
 use super::lists::read_network;
+use super::parser_memory;
 use super::table::{Entry, Table};
 use super::value::{Show, Value};
 
-/// The most networks in `allow` or `deny`, together with those of its file.
+/// The most networks in `allow` or `deny`. Their files have a limit of their own.
 pub(super) const MAX_NETWORKS: usize = 200_000;
 
 /// A list such as `allow` or `deny`. It is copied and compared in constant time, because hundreds of
@@ -35,6 +37,15 @@ pub(crate) struct Listed {
     /// The networks, each once. Those of a setting have the order in which it lists them.
     pub networks: Vec<IpNetwork>,
     pub sorted: Networks,
+}
+
+/// Returns the memory of a long list to the system, so that reloads do not grow the process.
+impl Drop for Listed {
+    fn drop(&mut self) {
+        let bytes = size_of_val(self.networks.as_slice());
+        (self.networks, self.sorted) = Default::default();
+        parser_memory::release_after(bytes);
+    }
 }
 
 impl NetworkList {
@@ -67,16 +78,20 @@ impl NetworkList {
         self.is_empty
     }
 
-    /// Returns the networks. There are none after [`NetworkList::release_unless_among`] has freed them.
+    /// Returns the networks. There are none after [`NetworkList::release`] has freed them.
     pub fn get(&self) -> Arc<Listed> {
         self.content.load_full()
     }
 
-    /// Frees the networks of this list and of all its copies, unless one of `kept` is such a copy.
+    /// Frees the networks of the `lists` and of all their copies, except for the copies of `kept`.
     /// Open sessions keep the settings that a reload has replaced, and a list can take megabytes.
-    pub fn release_unless_among<'a>(&self, mut kept: impl Iterator<Item = &'a NetworkList>) {
-        if !kept.any(|it| Arc::ptr_eq(&it.content, &self.content)) {
-            self.content.store(Arc::default());
+    pub fn release(
+        lists: impl Iterator<Item = NetworkList>,
+        kept: impl Iterator<Item = NetworkList>,
+    ) {
+        let kept = HashSet::<_>::from_iter(kept.map(|it| Arc::as_ptr(&it.content)));
+        for list in lists.filter(|it| !kept.contains(&Arc::as_ptr(&it.content))) {
+            list.content.store(Arc::default());
         }
     }
 }
@@ -127,40 +142,57 @@ impl Show for NetworkList {
 /// address is treated as its IPv4 address.
 #[derive(Debug, Default)]
 pub struct Networks {
-    v4: Ranges,
-    v6: Ranges,
+    v4: Ranges<u32>,
+    v6: Ranges<u128>,
 }
 
 impl Networks {
     /// Creates the set of these networks. They may overlap.
     pub fn new(networks: &[IpNetwork]) -> Networks {
-        let [v4, v6] = [true, false].map(|is_ipv4| {
-            let of_family = networks.iter().filter(|it| it.address.is_ipv4() == is_ipv4);
-            Ranges::new(of_family.map(range).collect())
-        });
-        Networks { v4, v6 }
+        let v4 = networks.iter().filter(|it| it.address.is_ipv4());
+        let v6 = networks.iter().filter(|it| it.address.is_ipv6());
+        let narrowed = |(first, last)| (first as u32, last as u32);
+        Networks {
+            v4: Ranges::new(v4.map(range).map(narrowed).collect()),
+            v6: Ranges::new(v6.map(range).collect()),
+        }
     }
 
     /// Returns whether one of the networks contains `ip`.
     pub fn contains(&self, ip: IpAddr) -> bool {
         let ip = ip.to_canonical();
-        self.of_family(ip).has(bits(ip), bits(ip))
+        self.find(ip, bits(ip), bits(ip)).is_some()
+    }
+
+    /// Returns the largest of the networks that contain `ip`.
+    pub(crate) fn widest_with(&self, ip: IpAddr) -> Option<IpNetwork> {
+        let ip = ip.to_canonical();
+        let (first, last) = self.find(ip, bits(ip), bits(ip))?;
+        Some(IpNetwork {
+            address: from_bits(first, ip.is_ipv4()),
+            prefix: family_bits(ip) - (last - first).count_ones() as u8,
+        })
     }
 
     /// Returns whether one of the networks contains all of `network`.
     pub(crate) fn covers(&self, network: &IpNetwork) -> bool {
         let (first, last) = range(network);
-        self.of_family(network.address).has(first, last)
+        self.find(network.address, first, last).is_some()
     }
 
     /// Returns whether one of the networks contains any address of `network`.
     pub(crate) fn overlaps(&self, network: &IpNetwork) -> bool {
         let (first, last) = range(network);
-        self.of_family(network.address).has(last, first)
+        self.find(network.address, last, first).is_some()
     }
 
-    fn of_family(&self, ip: IpAddr) -> &Ranges {
-        if ip.is_ipv4() { &self.v4 } else { &self.v6 }
+    /// Works like [`Ranges::find`] on the ranges that have the IP family of `ip`.
+    fn find(&self, ip: IpAddr, latest_start: u128, earliest_end: u128) -> Option<(u128, u128)> {
+        if ip.is_ipv4() {
+            self.v4.find(latest_start, earliest_end)
+        } else {
+            self.v6.find(latest_start, earliest_end)
+        }
     }
 }
 
@@ -172,23 +204,24 @@ fn range(network: &IpNetwork) -> (u128, u128) {
     (first, first | hosts)
 }
 
-/// Sorted, non-overlapping address ranges. Each range has its first and last address.
+/// Sorted, non-overlapping address ranges. Each range has its first and last address, as integers that
+/// are as wide as the addresses of their IP family.
 #[derive(Debug, Default)]
-struct Ranges(Box<[(u128, u128)]>);
+struct Ranges<T>(Box<[(T, T)]>);
 
-impl Ranges {
-    fn new(mut ranges: Vec<(u128, u128)>) -> Ranges {
-        ranges.sort_unstable();
+impl<T: Copy + Ord + Into<u128>> Ranges<T> {
+    fn new(mut ranges: Vec<(T, T)>) -> Ranges<T> {
+        ranges.sort_unstable_by_key(|&(first, last)| (first, Reverse(last)));
         // Drop each range that lies within the previous one. Networks overlap only if one contains
         // the other.
         ranges.dedup_by(|later, earlier| later.1 <= earlier.1);
         Ranges(ranges.into_boxed_slice())
     }
 
-    /// Returns whether a range starts at or before `latest_start`, and ends at or after
-    /// `earliest_end`.
-    fn has(&self, latest_start: u128, earliest_end: u128) -> bool {
-        let after = self.0.partition_point(|&(first, _)| first <= latest_start);
-        after > 0 && earliest_end <= self.0[after - 1].1
+    /// Returns a range that starts at or before `latest_start`, and ends at or after `earliest_end`.
+    fn find(&self, latest_start: u128, earliest_end: u128) -> Option<(u128, u128)> {
+        let after = self.0.partition_point(|it| it.0.into() <= latest_start);
+        let &(first, last) = self.0[..after].last()?;
+        (earliest_end <= last.into()).then(|| (first.into(), last.into()))
     }
 }

@@ -15,13 +15,13 @@ const KEY_BYTES: u64 = 4 * TOKEN_BYTES;
 /// The parser's additional memory for a table or an array.
 const TABLE_BYTES: u64 = 20 * TOKEN_BYTES;
 
-/// The size from which a text leaves megabytes of freed memory behind.
-const LARGE_TEXT_BYTES: usize = 256 << 10;
+/// The size from which a text or a list can leave megabytes of freed memory behind.
+const LARGE_BYTES: usize = 256 << 10;
 
-/// Returns the freed memory to the system after a large `text` has been parsed. glibc would keep it,
-/// and each reload could add more.
-pub(super) fn release_after(text: &str) {
-    if text.len() >= LARGE_TEXT_BYTES {
+/// Returns the freed memory to the system after a text has been parsed or a list has been dropped, if
+/// its size in `bytes` is large. glibc would keep the memory, and each reload could add more.
+pub(super) fn release_after(bytes: usize) {
+    if bytes >= LARGE_BYTES {
         // SAFETY: malloc_trim has no preconditions, and touches only free memory.
         #[cfg(target_env = "gnu")]
         unsafe {

@@ -4,7 +4,7 @@
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::time::Duration;
 
-use super::access::{self, ALLOW_KEYS, DENY_KEYS};
+use super::access::Access;
 use super::addresses::{IpNetwork, show_ports};
 use super::choices::{Balance, Protocol};
 use super::client_key::{ClientKey, MessagePart};
@@ -205,9 +205,7 @@ fn entry_unless_inheritable<'a>(table: &Table<'a>, key: &str) -> Option<Entry<'a
 /// Warns about unsafe or contradictory networks in `accept_proxy_from`,
 /// `accept_proxy_optional_from`, `allow` and `deny`.
 pub(super) fn networks(top: &Table<'_>, config: &ServiceSettings) {
-    access::check_files(top, config);
-    let (allow, deny) = (config.allowed(), config.denied());
-    let is_denied = |network: &IpNetwork| deny.covers(network);
+    let access = Access::of(config);
     for (key, networks) in [
         ("accept_proxy_from", &config.accept_proxy_from),
         (
@@ -226,26 +224,32 @@ pub(super) fn networks(top: &Table<'_>, config: &ServiceSettings) {
                  balancers in front"
             ));
         }
-        if let Some(network) = networks.iter().find(|from| is_denied(from)) {
+        if let Some(network) = networks.iter().find(|from| access.is_in_deny(from)) {
             entry.warn(format!(
-                "connections from {network} are reset, even with a valid header: deny or deny_file covers it"
+                "connections from {network} are reset, even with a valid header: deny covers it"
             ));
         }
     }
-    // A service that inherits both lists would only repeat the top level's warning.
-    let mut keys = ALLOW_KEYS.iter().chain(&DENY_KEYS);
-    let has_own_list = keys.any(|key| top.own(key).is_some());
-    let entry = DENY_KEYS.iter().find_map(|key| top.get(key));
+    // A service that inherits all lists would only repeat the top level's warning.
+    let keys = [
+        "allow",
+        "allow_file",
+        "deny",
+        "deny_file",
+        "deny_file_except",
+    ];
+    let has_own_list = keys.iter().any(|key| top.own(key).is_some());
+    let entry = top.get("deny").or_else(|| top.get("deny_file"));
     let Some(entry) = entry.filter(|_| has_own_list) else {
         return;
     };
     let families = [Ipv6Addr::UNSPECIFIED.into(), Ipv4Addr::UNSPECIFIED.into()];
-    match families.map(|address| is_denied(&IpNetwork { address, prefix: 0 })) {
+    match families.map(|address| access.denies(&IpNetwork { address, prefix: 0 })) {
         [true, true] => entry.warn("no client is served"),
         [true, false] => entry.warn("no IPv6 client is served"),
         [false, true] => entry.warn("no IPv4 client is served"),
         [false, false] => {
-            if !allow.is_empty() && allow.networks().all(|it| is_denied(it.1)) {
+            if access.denies_all_allowed() {
                 entry.warn("no client is served: it covers everything that allow lists");
             }
         }
@@ -256,8 +260,8 @@ fn is_whole_family(network: &IpNetwork) -> bool {
     network.prefix == 0
 }
 
-/// Warns about a `max_connections_per_client` that is never reached, an exemption from no limit, and a
-/// `queue_timeout` that has no effect or exceeds `expiration`.
+/// Warns about a `max_connections_per_client` that is never reached, `unlimited_clients` in a service
+/// without any per-client limit, and a `queue_timeout` that has no effect or exceeds `expiration`.
 fn limits(
     top: &Table<'_>,
     process: &ProcessSettings,

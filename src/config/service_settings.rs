@@ -18,13 +18,13 @@ use super::key::{
     HOUR_MS, Key, TakesEffect, ValueType, YEAR_MS, integer, list, other, seconds, settings, text,
 };
 use super::key_type::KeyType;
-use super::list_files::{ListFile, ListFiles};
+use super::list_files::{ListFile, ListFiles, MAX_LIST_FILES};
 use super::networks::{MAX_NETWORKS, NetworkList};
 use super::services::ServiceId;
 use super::settings::LONGEST_EXPIRATION;
 use super::table::Table;
 use super::value::{self, PerSecond, Setting, Show, Value};
-use super::{discovered_groups, lists};
+use super::{access, discovered_groups, lists};
 
 const PORTS: ValueType = other(
     "integer, string or array",
@@ -33,7 +33,10 @@ const PORTS: ValueType = other(
 pub(super) const UDP_RESPONSES: ValueType = integer(0, 1_000_000);
 const NETWORKS: &str = r#"a network such as "192.0.2.0/24", or a list of them"#;
 const CLIENT_NETWORKS: ValueType = list(MAX_NETWORKS, NETWORKS);
-const LIST_FILE: ValueType = other("string", r#"the path of a file, or "" for none"#);
+const LIST_FILES: ValueType = list(
+    MAX_LIST_FILES,
+    "the absolute path of a file, or a list of them",
+);
 
 settings! {
     /// The settings of one service: the top level of the file, or a table `[services.NAME]`.
@@ -171,24 +174,33 @@ settings! {
         allow: NetworkList =
             CLIENT_NETWORKS, Empty("[]", "everybody"), r#"["192.0.2.0/24", "2001:db8::/32"]"#, Live,
             by NetworkList::of_service(table, "allow", top.map(|it| &it.allow));
-        /// A file with further entries for `allow`, in the format of `deny_file`. It must have at least
+        /// Files with further entries for `allow`, in the format of `deny_file`. Each must have at least
         /// one entry.
-        allow_file: Option<ListFile> = LIST_FILE, Empty(r#""""#, "none"), r#""/etc/tcpffee/allowed.txt""#, Live,
-            by files.of_service(table, "allow_file");
+        ///
+        /// A service whose own `allow` has entries does not inherit these files.
+        allow_file: Vec<ListFile> = LIST_FILES, Empty("[]", "none"), r#""/etc/tcpffee/allowed.txt""#, Live,
+            by files.of_service(table, "allow_file",
+                top.filter(|_| access::inherits_allow_file(table)).map(|it| &it.allow_file));
         /// Networks whose clients are rejected, even if `allow` lists them.
         ///
         /// Behind a load balancer, the list applies both to the balancer's own address and to the
         /// client address in its PROXY protocol header.
         deny: NetworkList = CLIENT_NETWORKS, Empty("[]", "nobody"), r#""198.51.100.0/24""#, Live,
             by NetworkList::of_service(table, "deny", top.map(|it| &it.deny));
-        /// A file with further entries for `deny`: one address or network on each line. It is read at
-        /// each start, reload and upgrade.
+        /// Files with further entries for `deny`: one address or network on each line. They are read at
+        /// each start, reload and upgrade, and by `tcpffee reload --lists`.
         ///
-        /// Comments after `#` or `;`, empty lines, repeated entries and bits beyond the prefix are
-        /// accepted. Any other line, or a missing file, is an error. A service with its own `deny`
-        /// still inherits this file.
-        deny_file: Option<ListFile> = LIST_FILE, Empty(r#""""#, "none"), r#""/etc/tcpffee/blocked.txt""#, Live,
-            by files.of_service(table, "deny_file");
+        /// Comments after `#` or `;`, empty lines and repeated entries are accepted, and so are bits
+        /// beyond a prefix of at least 8 bits (IPv6: 16). Any other line, or a missing file, is an
+        /// error. The files do not apply to the own address of a load balancer that sends a PROXY
+        /// protocol header. A service with its own `deny` still inherits them. `""` names no file.
+        deny_file: Vec<ListFile> = LIST_FILES, Empty("[]", "none"), r#""/etc/tcpffee/blocked.txt""#, Live,
+            by files.of_service(table, "deny_file", top.map(|it| &it.deny_file));
+        /// Networks or addresses to which `deny_file` does not apply. `allow` and `deny` still apply.
+        ///
+        /// Some published lists have the private networks, so list your own networks here.
+        deny_file_except: NetworkList = list(4096, NETWORKS), Empty("[]", "none"), r#"["10.0.0.0/8"]"#, Live,
+            by NetworkList::of_service(table, "deny_file_except", top.map(|it| &it.deny_file_except));
         /// Maximum number of simultaneous connections from one address (see `key_ipv6_prefix`).
         max_connections_per_client: Option<u32> =
             integer(1, 10_000_000), Unset("none"), "100", Live;
@@ -202,8 +214,8 @@ settings! {
         /// Networks or addresses to which `max_connections_per_client` and
         /// `max_new_connections_per_second_per_client` do not apply.
         ///
-        /// List the addresses that many users share, such as that of a VPN. `allow`, `deny` and all
-        /// other limits still apply.
+        /// List the addresses that many users share, such as that of a VPN. `allow`, `deny`, their files
+        /// and all other limits still apply.
         unlimited_clients: NetworkList = list(4096, NETWORKS), Empty("[]", "none"), r#"["192.0.2.7", "10.8.0.0/16"]"#, Live,
             by NetworkList::of_service(table, "unlimited_clients", top.map(|it| &it.unlimited_clients));
         /// Maximum number of simultaneous connections and UDP sessions of this service on this

@@ -96,6 +96,9 @@ pub(super) fn read(top: &Table<'_>, env: &Environment) -> Option<ProcessSettings
             // top level.
             service.key.get_or_insert(ClientKey::ADDRESS);
         }
+        if !is_witness {
+            access::check_allow_files(table, &service);
+        }
         services.push((Arc::new(service), table));
     }
     let expiring = Vec::from_iter(services.iter().filter(|(it, _)| {

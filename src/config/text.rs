@@ -79,6 +79,15 @@ pub(crate) fn decode(bytes: Vec<u8>) -> Result<String, EncodingError> {
     }
 }
 
+/// Works like [`decode`], but replaces the bytes that are not UTF-8, unless the file is in UTF-16 or
+/// UTF-32.
+pub(super) fn decode_lossy(bytes: Vec<u8>) -> Result<String, EncodingError> {
+    match bytes.as_slice() {
+        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [0, ..] | [_, 0, ..] => decode(bytes),
+        _ => decode(String::from_utf8_lossy_owned(bytes).into_bytes()),
+    }
+}
+
 fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, EncodingError> {
     let (pairs, rest) = bytes.as_chunks();
     let mut text = String::with_capacity(bytes.len());

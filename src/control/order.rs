@@ -40,6 +40,9 @@ pub(crate) enum Order {
     /// `tcpffee reload` without options. This form is understood by processes of all versions.
     #[command(skip)]
     Reload,
+    /// `tcpffee reload --lists`. It is a variant of its own, so that a process that lacks it refuses it.
+    #[command(skip)]
+    ReloadLists,
     /// Apply the changed configuration file, and print what changed
     #[command(name = "reload")]
     ReloadWith {
@@ -47,6 +50,10 @@ pub(crate) enum Order {
         /// if the reload would be refused. Add --config to test a file that is not installed yet
         #[arg(long)]
         dry_run: bool,
+        /// Only read the files of `allow_file` and `deny_file` again, and change nothing else
+        #[arg(long, conflicts_with = "dry_run")]
+        #[serde(skip)]
+        lists: bool,
         #[arg(skip)]
         draft: Option<Draft>,
     },
@@ -192,6 +199,7 @@ impl Order {
             | Order::SticksRebalance(_)
             | Order::ConnectionsClose(_) => true,
             Order::Reload
+            | Order::ReloadLists
             | Order::ReloadWith { .. }
             | Order::Upgrade
             | Order::Evacuate { .. }
@@ -210,10 +218,11 @@ impl Order {
         }
     }
 
-    /// Converts a `ReloadWith` without `--dry-run` into `Reload`, which all versions understand.
-    /// Returns other commands unchanged.
+    /// Converts a `ReloadWith` without `--dry-run` into `ReloadLists`, or into `Reload`, which all
+    /// versions understand. Returns other commands unchanged.
     pub fn plain(self) -> Order {
         match self {
+            Order::ReloadWith { lists: true, .. } => Order::ReloadLists,
             Order::ReloadWith { dry_run: false, .. } => Order::Reload,
             order => order,
         }
@@ -226,6 +235,7 @@ impl std::fmt::Display for Order {
         let option = |is_set: &bool, text| if *is_set { text } else { "" };
         match self {
             Order::Reload => f.write_str("reload"),
+            Order::ReloadLists => f.write_str("reload --lists"),
             Order::ReloadWith { dry_run, .. } => {
                 write!(f, "reload{}", option(dry_run, " --dry-run"))
             }

@@ -17,7 +17,7 @@ use arc_swap::ArcSwap;
 use crossbeam_channel::{Receiver, Sender};
 use mio::Poll;
 
-use crate::config::{GroupId, KeyType, ProcessSettings, Protocol, ServiceSettings};
+use crate::config::{GroupId, KeyType, ListsByPath, ProcessSettings, Protocol, ServiceSettings};
 use crate::groups::{GroupRegistry, TargetState};
 use crate::net::bind_source::{BindSourceError, SourceAddresses};
 use crate::stick_table::{Route, StickTable};
@@ -383,6 +383,15 @@ impl Proxy {
             lookup,
         );
         self.publish(&old, generation);
+    }
+
+    /// Puts a newer content of the current configuration's list files in force, for all files at once.
+    /// The generation stays. Returns a line for each file whose networks have changed.
+    pub(crate) fn update_lists(&mut self, newer: &ListsByPath) -> Vec<String> {
+        let config = &self.generation().config;
+        let changes = config.update_lists(newer);
+        self.shared.access.replace(config, config);
+        changes
     }
 
     /// Applies a configuration that differs from the current one only in the groups found through

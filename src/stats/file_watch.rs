@@ -1,79 +1,196 @@
 //! Detects that the configuration file differs from the running configuration.
 //!
-//! Each request for the health page checks whether the file, or one of its lists of clients, has
-//! changed. Only then is the configuration read. A large file takes time to parse, so a separate
-//! thread reads it, and the request waits only briefly for that thread.
+//! Each request for the health page asks one thread whether the file, or one of its lists of clients,
+//! has changed. Only then does that thread read the configuration. A large file takes time to parse, and
+//! a disk may hang, so requests never touch the files themselves. They wait briefly for the thread, and
+//! otherwise get its last result.
 
-use std::collections::BTreeSet;
-use std::path::Path;
-use std::sync::{Arc, Mutex, OnceLock};
-use std::time::Duration;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Condvar, Mutex};
+use std::time::{Duration, Instant};
+
+use crossbeam_channel::Sender;
 
 use crate::config::{self, Environment, FileStamp, ProcessSettings};
 use crate::proxy::generation::Generation;
-use crate::util::locks::Lock;
-use crate::util::{listed, threads, wait_until};
+use crate::util::locks::{self, Lock};
+use crate::util::{listed, threads};
 
-const READ_TIMEOUT: Duration = Duration::from_millis(250);
+/// How long after the start of a check requests wait for its result. So a hanging disk delays only the
+/// first requests.
+const CHECK_TIMEOUT: Duration = Duration::from_millis(250);
 
 #[derive(Default)]
-pub(crate) struct FileWatch(Mutex<Option<Seen>>);
+pub(crate) struct FileWatch {
+    shared: Arc<Shared>,
+    /// The way to the thread, which ends when this is dropped. `None` until the thread has started.
+    thread: Mutex<Option<Sender<Check>>>,
+}
 
-struct Seen {
+#[derive(Default)]
+struct Shared {
+    state: Mutex<State>,
+    check_ended: Condvar,
+}
+
+#[derive(Default)]
+struct State {
+    /// `None` until the start has reported what it has read.
+    read: Option<Arc<Read>>,
+    /// The versions of the files that were last compared with the running configuration.
+    compared: Option<Stamps>,
+    /// The result of the last check. `None` if no warning is needed.
+    warning: Option<String>,
+    /// When the current check began. `None` while the thread is idle.
+    checking_since: Option<Instant>,
+}
+
+/// What the last start or reload has read. These versions of the files need no warning.
+struct Read {
     environment: Environment,
-    stamps: Vec<Option<FileStamp>>,
-    /// The warning that the configuration file, as of `stamps`, differs from the running
-    /// configuration. `None` if no warning is needed. The `OnceLock` is unset while the file is
-    /// being read.
-    warning: Arc<OnceLock<Option<String>>>,
+    stamps: Stamps,
+}
+
+/// The versions of the configuration file and of each list file. `None` stands for a missing file.
+#[derive(Clone, PartialEq)]
+struct Stamps {
+    config: Option<FileStamp>,
+    lists: ListStamps,
+}
+
+type ListStamps = BTreeMap<PathBuf, Option<FileStamp>>;
+
+/// A request to the thread to compare the configuration file at `path` with `generation`.
+struct Check {
+    path: PathBuf,
+    generation: Arc<Generation>,
+    read: Arc<Read>,
 }
 
 impl FileWatch {
-    /// Records that a start or reload has read the configuration file, and clears the warning about
-    /// a changed file. `stamp` identifies the version that was read. Call this after a failed
-    /// reload too, because that failure has its own warning.
+    /// Records that a start or reload has applied the configuration file, and clears the warning about
+    /// a changed file. `stamp` identifies the version that was read.
     pub fn note_read(
         &self,
         stamp: Option<FileStamp>,
         running: &ProcessSettings,
         environment: &Environment,
     ) {
-        let (environment, warning) = (environment.clone(), Arc::new(OnceLock::from(None)));
-        *self.0.locked() = Some(Seen {
-            environment,
-            stamps: stamps(stamp, running),
-            warning,
-        });
+        self.clear(stamp, stamps_when_read(running), environment);
+        // Start the thread now, so that the number of threads does not depend on requests.
+        self.thread();
     }
 
-    pub fn warning(&self, path: &Path, generation: Arc<Generation>) -> Option<String> {
-        let stamps = stamps(FileStamp::of(path), &generation.config);
-        let mut guard = self.0.locked();
-        let seen = guard.as_mut()?;
-        let known = seen.warning.get()?;
-        if seen.stamps == stamps {
-            return known.clone();
+    /// Works like [`FileWatch::note_read`] for a refused reload, which has its own warning. This
+    /// function touches the disk.
+    pub fn note_refused(
+        &self,
+        stamp: Option<FileStamp>,
+        running: &ProcessSettings,
+        environment: &Environment,
+    ) {
+        let lists = present_stamps(running.list_files().keys());
+        self.clear(stamp, lists, environment);
+    }
+
+    /// Records that `reload --lists` has applied the list files. A warning about the configuration
+    /// file stays.
+    pub fn note_lists_read(&self, running: &ProcessSettings) {
+        let mut state = self.shared.state.locked();
+        state.compared = None;
+        if let Some(read) = &mut state.read {
+            *read = Read::new(
+                read.stamps.config,
+                stamps_when_read(running),
+                &read.environment,
+            );
         }
-        let warning = Arc::new(OnceLock::new());
-        let result = Arc::clone(&warning);
-        let path = path.to_owned();
-        let environment = seen.environment.clone();
-        let read = move || result.set(compare(&path, &environment, &generation.config));
-        threads::spawn_new("config-file", read).ok()?;
-        (seen.stamps, seen.warning) = (stamps, Arc::clone(&warning));
-        drop(guard);
-        wait_until(READ_TIMEOUT, || warning.get().is_some());
-        warning.get()?.clone()
+    }
+
+    fn clear(&self, config: Option<FileStamp>, lists: ListStamps, environment: &Environment) {
+        let mut state = self.shared.state.locked();
+        state.read = Some(Read::new(config, lists, environment));
+        (state.compared, state.warning) = (None, None);
+    }
+
+    /// Returns a warning if the file at `path`, or one of its lists, differs from `generation`.
+    pub fn warning(&self, path: &Path, generation: Arc<Generation>) -> Option<String> {
+        let thread = self.thread()?;
+        let mut state = self.shared.state.locked();
+        if state.checking_since.is_none() {
+            let check = Check {
+                path: path.to_owned(),
+                generation,
+                read: state.read.clone()?,
+            };
+            thread.send(check).ok()?;
+            state.checking_since = Some(Instant::now());
+        }
+        let began = state.checking_since?;
+        while state.checking_since == Some(began)
+            && let Some(left) = CHECK_TIMEOUT.checked_sub(began.elapsed())
+        {
+            state = locks::wait(&self.shared.check_ended, state, Some(left));
+        }
+        state.warning.clone()
+    }
+
+    /// Returns the way to the thread, and first starts the thread if necessary. Returns `None` if the
+    /// process may not start another thread now.
+    fn thread(&self) -> Option<Sender<Check>> {
+        let mut thread = self.thread.locked();
+        if thread.is_none() {
+            let (sender, checks) = crossbeam_channel::bounded(1);
+            let shared = Arc::clone(&self.shared);
+            let run = move || checks.iter().for_each(|it| shared.run(it));
+            *thread = threads::spawn_new("config-file", run).ok().map(|_| sender);
+        }
+        thread.clone()
     }
 }
 
-/// Returns the stamp of the configuration file, followed by those of each `allow_file` and `deny_file`.
-fn stamps(stamp: Option<FileStamp>, running: &ProcessSettings) -> Vec<Option<FileStamp>> {
-    let services = running.services.iter();
-    let lists = services.flat_map(|it| it.allow_file.iter().chain(&it.deny_file));
-    let paths = BTreeSet::from_iter(lists.map(|it| &it.path));
-    let of_lists = paths.into_iter().map(|path| FileStamp::of(path));
-    std::iter::once(stamp).chain(of_lists).collect()
+impl Read {
+    fn new(config: Option<FileStamp>, lists: ListStamps, environment: &Environment) -> Arc<Read> {
+        Arc::new(Read {
+            environment: environment.clone(),
+            stamps: Stamps { config, lists },
+        })
+    }
+}
+
+impl Shared {
+    /// Carries out one check. No lock is held while the disk is in use.
+    fn run(&self, check: Check) {
+        let (path, read) = (&check.path, &check.read);
+        let stamps = Stamps {
+            config: FileStamp::of(path),
+            lists: present_stamps(read.stamps.lists.keys()),
+        };
+        let is_known = self.state.locked().compared.as_ref() == Some(&stamps);
+        let warning = (!is_known && stamps != read.stamps)
+            .then(|| compare(path, &read.environment, &check.generation.config));
+        let mut state = self.state.locked();
+        // Drop the result if a reload has changed the running configuration meanwhile.
+        if !is_known && state.read.as_ref().is_some_and(|it| Arc::ptr_eq(it, read)) {
+            (state.compared, state.warning) = (Some(stamps), warning.flatten());
+        }
+        state.checking_since = None;
+        self.check_ended.notify_all();
+    }
+}
+
+/// Returns the versions of the list files that are in force.
+fn stamps_when_read(running: &ProcessSettings) -> ListStamps {
+    let files = running.list_files().into_iter();
+    files
+        .map(|(path, file)| (path, Some(file.content().stamp)))
+        .collect()
+}
+
+/// Returns the versions of the files that are on the disk now.
+fn present_stamps<'a>(paths: impl Iterator<Item = &'a PathBuf>) -> ListStamps {
+    paths.map(|it| (it.clone(), FileStamp::of(it))).collect()
 }
 
 fn compare(path: &Path, environment: &Environment, running: &ProcessSettings) -> Option<String> {

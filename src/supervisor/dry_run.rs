@@ -1,7 +1,8 @@
 //! `tcpffee reload --dry-run`: reports which settings a reload would change, and how many clients
 //! would be affected. It changes nothing.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -9,6 +10,7 @@ use super::names::{keep_only, try_names};
 use super::orders_after_reload::present_orders;
 use super::reload::checked_port_warnings;
 use super::{Supervisor, check_plan};
+use crate::config::access::{Access, Role};
 use crate::config::{self, Balance, ProcessSettings, ServiceSettings};
 use crate::control::Reply;
 use crate::control::order::Draft;
@@ -16,11 +18,10 @@ use crate::groups::saved_groups::GroupUpdate;
 use crate::groups::{Group, GroupRegistry, SharedStatus, Status, StickId};
 use crate::net::address::Port;
 use crate::proxy::generation::Generation;
-use crate::proxy::limits::networks::Access;
 use crate::stick_table::listing::EntryView;
 use crate::stick_table::{Cursor, PageLimits, is_outranked};
 use crate::util::clock::Millis;
-use crate::util::counted;
+use crate::util::{counted, joined};
 
 /// The time limit for scanning the stick table in a dry run. After it, the report covers only the
 /// clients counted so far.
@@ -30,6 +31,9 @@ const PAGE: PageLimits = PageLimits {
     slice_bytes: 1 << 20,
     slots: 1 << 16,
 };
+
+/// The most addresses that the report names of the clients that `allow` or `deny` would refuse.
+const NAMED_CLIENTS: usize = 10;
 
 /// The effect that a reload would have on a client with a stick.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -47,6 +51,8 @@ type Fate = (Effect, String);
 struct Clients {
     all: u64,
     by_fate: BTreeMap<Fate, u64>,
+    /// The lowest addresses of the clients that `allow` or `deny` would refuse.
+    denied: BTreeSet<IpAddr>,
     is_partial: bool,
 }
 
@@ -165,8 +171,16 @@ impl Supervisor {
                 .filter(|it| it.expires_in != Some(Duration::ZERO))
             {
                 clients.all += 1;
+                let denied = newly_denied_address(stick, old, new);
+                clients.denied.extend(denied);
+                if clients.denied.len() > NAMED_CLIENTS {
+                    clients.denied.pop_last();
+                }
                 if let Some(fate) = of_groups[&stick.group]
                     .clone()
+                    .or_else(|| {
+                        denied.map(|_| (Effect::IsRefused, "allow or deny changes".to_owned()))
+                    })
                     .or_else(|| fate_of_client(stick, old, new, now))
                     .or_else(|| of_services.get(&stick.key.as_ref().ip.service()).cloned())
                 {
@@ -316,6 +330,17 @@ fn has_other_server(before: &Group, after: &Group) -> bool {
     })
 }
 
+/// Returns the address of a client that the `old` lists accept and the `new` lists reject.
+fn newly_denied_address(stick: &EntryView, old: &Generation, new: &Generation) -> Option<IpAddr> {
+    let key = stick.key.as_ref();
+    let ip = key.parts().address?.ip();
+    let is_denied = |generation: &Generation| {
+        let service = generation.config.service(key.ip.service())?;
+        Some(Access::of(service).rejection(ip, Role::Client).is_some())
+    };
+    (is_denied(new)? && !is_denied(old)?).then_some(ip)
+}
+
 /// Returns the effect of a reload on one client whose group is unaffected as a whole. Returns
 /// `None` if the client keeps its server.
 fn fate_of_client(
@@ -327,14 +352,6 @@ fn fate_of_client(
     let key = stick.key.as_ref();
     let before = old.service(key.ip.service())?;
     let after = new.service(key.ip.service())?;
-    let [old_access, new_access] = [before, after].map(|it| Access::of(&it.config));
-    if key
-        .parts()
-        .address
-        .is_some_and(|it| old_access.admits(it.ip()) && !new_access.admits(it.ip()))
-    {
-        return Some((Effect::IsRefused, "allow or deny changes".to_owned()));
-    }
     let shortened_by = before
         .config
         .expiration
@@ -393,6 +410,10 @@ impl Clients {
             };
             format!("{} {what}: {why}", counted(count, "client"))
         };
-        self.by_fate.iter().map(line).collect()
+        let denied = (!self.denied.is_empty()).then(|| {
+            let addresses = joined(&self.denied);
+            format!("known clients that the lists would reject include {addresses}")
+        });
+        self.by_fate.iter().map(line).chain(denied).collect()
     }
 }

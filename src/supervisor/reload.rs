@@ -1,5 +1,5 @@
 //! Reloads the configuration. A reload either applies the whole new file, or changes nothing and
-//! reports why.
+//! reports why. The same holds for `reload --lists` and the list files.
 
 use std::collections::BTreeSet;
 
@@ -22,6 +22,8 @@ struct Reloaded {
     /// One line for each setting that the reload has changed.
     changes: Vec<String>,
     renumbering: Renumbering,
+    /// The warnings about the file, each with its line number.
+    file_warnings: Vec<String>,
 }
 
 impl Supervisor {
@@ -30,16 +32,16 @@ impl Supervisor {
     pub(super) fn reload(&mut self, reply: Reply) {
         self.service_manager.reloading();
         let orders = present_orders(&self.proxy.generation().groups);
-        let stamp = self.config_path.as_deref().and_then(FileStamp::of);
+        let stamp = self.on_disk(|| self.config_path.as_deref().and_then(FileStamp::of));
         let result = self.try_reload();
-        self.statistics
-            .file
-            .note_read(stamp, &self.proxy.generation().config, &self.environment);
+        let (generation, watch) = (self.proxy.generation(), &self.statistics.file);
         match result {
             Ok(Reloaded {
                 changes,
                 mut renumbering,
+                file_warnings,
             }) => {
+                watch.note_read(stamp, &generation.config, &self.environment);
                 let variables = self.changed_variables();
                 let summary = match changes.len() {
                     0 if variables.is_some() => {
@@ -49,7 +51,7 @@ impl Supervisor {
                     count => format!(
                         "configuration reloaded: {}, generation {}",
                         counted(count as u64, "change"),
-                        self.proxy.generation().number
+                        generation.number
                     ),
                 };
                 renumbering.warnings.extend(variables);
@@ -57,7 +59,6 @@ impl Supervisor {
                 for change in &changes {
                     log::info!("  {change}");
                 }
-                let generation = self.proxy.generation();
                 let orders = Vec::from_iter(
                     orders
                         .iter()
@@ -67,22 +68,23 @@ impl Supervisor {
                     log::warn!("  {line}");
                 }
                 self.statistics.note_reload(Ok(&changes));
-                // The log has the warnings about empty services already, with their line numbers.
-                let config = &generation.config;
-                let warnings = config
-                    .warnings_without_servers()
-                    .chain(renumbering.warnings);
-                let warnings = warnings.map(|warning| format!("warning: {warning}"));
-                let lines: Vec<String> =
-                    changes.into_iter().chain(warnings).chain(orders).collect();
-                self.note_reload(false, &summary, &lines);
+                let labelled = |warning: String| format!("warning: {warning}");
+                let warnings = Vec::from_iter(renumbering.warnings.into_iter().map(labelled));
+                // Of the file's warnings, the event has only those about services without servers.
+                let empty = generation.config.warnings_without_servers();
+                let empty = Vec::from_iter(empty.map(labelled));
+                let event = [&changes[..], &empty, &warnings, &orders].concat();
+                self.note_reload(false, &summary, &event);
+                let of_targets = Vec::from_iter(generation.warnings().into_iter().map(labelled));
+                let lines = [changes, warnings, orders, of_targets, file_warnings].concat();
                 // Notify systemd before replying, so that the new status is set when
                 // `systemctl reload` returns.
                 self.service_manager.ready(&summary);
                 reply.done(summary, lines);
             }
             Err(reasons) => {
-                keep_only(&self.names, &self.proxy.generation().config);
+                self.on_disk(|| watch.note_refused(stamp, &generation.config, &self.environment));
+                keep_only(&self.names, &generation.config);
                 let summary = "reload refused; the running configuration stays as it is";
                 log::error!("{summary}");
                 for reason in &reasons {
@@ -97,11 +99,49 @@ impl Supervisor {
         }
     }
 
+    /// Reads the list files of the running configuration again, and changes nothing else. A change or
+    /// a refusal is logged, and recorded as an event.
+    pub(super) fn reload_lists(&mut self, reply: Reply) {
+        let config = &self.proxy.generation().config;
+        // A witness needs no lists, but may run the same cron job as the proxies.
+        let newer = if config.list_files().is_empty() && !config.is_witness {
+            Err(vec![
+                "the running configuration has no allow_file and no deny_file; add one, and run \
+                 `tcpffee reload`"
+                    .to_owned(),
+            ])
+        } else {
+            self.on_disk(|| config.read_lists_again())
+        };
+        match newer.map(|it| self.proxy.update_lists(&it)) {
+            Ok(changes) => {
+                self.statistics.file.note_lists_read(config);
+                if changes.is_empty() {
+                    return reply.done("lists read again: nothing has changed", changes);
+                }
+                let summary = "lists reloaded";
+                log::info!("{summary}: {}", changes.join("; "));
+                self.note_reload(false, summary, &changes);
+                reply.done(summary, changes);
+            }
+            Err(reasons) => {
+                let summary = "lists refused; the running lists stay as they are";
+                log::error!("{summary}: {}", reasons.join("; "));
+                self.note_reload(true, summary, &reasons);
+                reply.failed(summary, reasons);
+            }
+        }
+    }
+
+    /// Runs `read`, and exempts it from the watchdog. A hanging disk must not get the process killed.
+    fn on_disk<T>(&self, read: impl FnOnce() -> T) -> T {
+        let _busy = self.watched.busy(std::time::Duration::MAX);
+        read()
+    }
+
     /// Returns a warning if `/etc/default/tcpffee` has changes, which a reload does not apply.
     pub(super) fn changed_variables(&self) -> Option<String> {
-        // Exempt the read from the watchdog. A hanging disk must not get the process killed.
-        let _busy = self.watched.busy(std::time::Duration::MAX);
-        self.defaults.as_ref()?.warning()
+        self.on_disk(|| self.defaults.as_ref()?.warning())
     }
 
     fn note_reload(&self, is_refused: bool, summary: &str, lines: &[String]) {
@@ -115,19 +155,15 @@ impl Supervisor {
     /// Reads and validates the configuration file, or `draft` instead if it is given. The error has
     /// one line for each problem.
     pub(super) fn read_config(&self, draft: Option<&Draft>) -> Result<Loaded, Vec<String>> {
-        // Exempt the read from the watchdog. A hanging disk must not get the process killed.
-        let _busy = self.watched.busy(std::time::Duration::MAX);
-        let read = match (&self.config_path, draft) {
-            (None, _) => {
-                return Err(vec![
-                    "the configuration is built in; there is no file to read".to_owned(),
-                ]);
-            }
-            (_, Some(draft)) => {
-                config::read_draft(&draft.text, draft.name.as_ref(), &self.environment)
-            }
-            (Some(path), None) => config::read_file(path, &self.environment),
+        let Some(path) = &self.config_path else {
+            return Err(vec![
+                "the configuration is built in; there is no file to read".to_owned(),
+            ]);
         };
+        let read = self.on_disk(|| match draft {
+            Some(draft) => config::read_draft(&draft.text, draft.name.as_ref(), &self.environment),
+            None => config::read_file(path, &self.environment),
+        });
         read.map_err(|problems| problems.iter().map(ToString::to_string).collect())
     }
 
@@ -171,10 +207,11 @@ impl Supervisor {
     fn try_reload(&mut self) -> Result<Reloaded, Vec<String>> {
         let loaded = self.read_config(None)?;
         // Skip warnings about environment variables, because they were already logged at the start.
-        for warning in &loaded.warnings {
-            if !self.environment.warnings.contains(warning) {
-                log::warn!("{warning}");
-            }
+        let warnings = loaded.warnings.iter();
+        let of_file = warnings.filter(|it| !self.environment.warnings.contains(it));
+        let file_warnings = Vec::from_iter(of_file.map(ToString::to_string));
+        for warning in &file_warnings {
+            log::warn!("{warning}");
         }
         let new = loaded.config;
         let old = self.proxy.generation();
@@ -188,6 +225,9 @@ impl Supervisor {
         let changed = (!diff.changed.is_empty()).then_some(&new);
         if changed.is_some() {
             look_up_names(&self.names, &new);
+        } else {
+            // The running configuration stays, but the metrics must show the lists' new file times.
+            self.proxy.update_lists(&new.list_files());
         }
         let (groups, mut process) = self.groups_and_process();
         let mut renumbering = groups
@@ -218,6 +258,7 @@ impl Supervisor {
         Ok(Reloaded {
             changes,
             renumbering,
+            file_warnings,
         })
     }
 }

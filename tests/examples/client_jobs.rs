@@ -129,9 +129,10 @@ fn the_log_leads_from_a_source_or_a_time_to_the_client(nodes: &Nodes) {
     }
 }
 
-/// Returns the commands that download `/run/list` as printed, and the setting that names the list.
+/// Returns the commands that install the printed script as `/run/job`, which downloads `/run/list`, and the
+/// settings that name the list.
 pub fn list_job() -> [String; 2] {
-    let [_, _, setting, script] = job("Block a client now");
+    let [_, _, script, setting] = job("Block a client now");
     let script = script.replace("https://lists.example.net/blocked.txt", "file:///run/list");
     let install = format!("cat >/run/job <<'END'\n{script}END\nchmod 755 /run/job");
     [install, setting]
@@ -140,25 +141,36 @@ pub fn list_job() -> [String; 2] {
 fn only_a_good_download_replaces_the_list(nodes: &Nodes) {
     let [install, setting] = list_job();
     for site in &nodes.sites {
+        site.run(&install);
+        let first = site.machine.shell("echo 127.0.0.5 >/run/list; /run/job");
+        assert!(first.text.contains("no deny_file"), "{}", first.text);
+        let _known = site.connect(5);
         let lines = format!("{setting}{SERVICES}");
         site.machine.configure(&file(nodes.sites.len(), &lines));
-        let first = format!("{install}\necho '<p>404: not found</p>' >/run/list; /run/job");
-        assert!(!site.machine.shell(&first).is_success);
-        site.run("echo 127.0.0.5 >/run/list; /run/job");
+        eventually("the dry run names the client", || {
+            site.run("tcpffee reload --dry-run")
+                .contains("include 127.0.0.5")
+        });
+        site.run("tcpffee reload");
         let served =
             || [5, 6].map(|last| [5280, 5281].map(|it| greet(site, loopback(last), it).is_some()));
         assert_eq!(served(), [[false; 2], [true; 2]]);
         let said = site.run("printf '127.0.0.6 ; new\\r\\n192.0.2.7/24' >/run/list; /run/job");
-        assert!(said.contains("2 added and 1 removed"), "{said}");
+        assert_eq!(said, "");
         assert_eq!(served(), [[true; 2], [false; 2]]);
         for failure in [
             "echo '<p>404: not found</p>' >/run/list",
             "echo '# 429: wait' >/run/list",
             ": >/run/list",
+            "echo 127.0.0.0/2 >/run/list",
             "rm /run/list",
         ] {
             let output = site.machine.shell(&format!("{failure}; /run/job"));
-            assert!(!output.is_success, "{}", output.text);
+            assert!(!output.is_success && !output.text.is_empty(), "{failure}");
+            assert_eq!(
+                site.run("cd /etc/tcpffee; ls blocked*").trim(),
+                "blocked.txt"
+            );
             assert_eq!(served(), [[true; 2], [false; 2]]);
             let status = site.run("tcpffee status");
             assert!(!status.contains("reload"), "{status}");

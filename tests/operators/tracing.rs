@@ -72,6 +72,7 @@ fn the_source_is_what_the_server_sees_with_tcp_and_udp_and_after_an_upgrade() {
 #[test]
 fn a_client_without_a_server_has_no_source() {
     let scene = Scene::start(&format!("deny = '127.0.0.0/8'\n{FILE}"));
+    scene.command("log info,tcpffee::session=trace");
     scene.expect_reset(0, 5280);
     let line = scene
         .proxy

@@ -381,18 +381,24 @@ fn the_recipes_for_a_downloaded_list_and_for_the_journal_work_in_the_sandbox() {
     machine.copy_programs(&["curl"]);
     let [install, deny_file] = list_job();
     let [log, at_a_time] = job("Record which server each client had");
-    let download = |client: u8| {
-        machine.write("/run/list", &format!("{}\n", client_address(client)));
-        machine.ok("umask 077; sh /run/job");
+    let download = |content: &str| {
+        machine.write("/run/list", content);
+        machine.run("umask 077; sh /run/job")
     };
     machine.ok(&install);
     let file = "/etc/tcpffee/tcpffee.toml";
     machine.write(file, &(deny_file + &log + &machine.read(file)));
-    download(5);
+    // While tcpffee is stopped, a bad download leaves no file, and a good one stays for the start.
+    machine.ok("systemctl stop tcpffee");
+    assert_ne!(download("<p>404</p>").code, Some(0));
+    assert!(!machine.ok("ls /etc/tcpffee").contains("blocked"));
+    download(&client_address(5).to_string());
+    assert_ne!(download("<p>404</p>").code, Some(0));
+    machine.ok("systemctl start tcpffee");
     let served = || [5, 6].map(|client| machine.ask(client, 5280).is_ok());
-    machine.ok("systemctl restart tcpffee");
     assert_eq!(served(), [false, true]);
-    download(6);
+    let done = download(&client_address(6).to_string());
+    assert_eq!((done.code, &*done.output), (Some(0), ""));
     assert_eq!(served(), [true, false]);
 
     let stream = machine.connect(5280);

@@ -48,7 +48,10 @@ fn all_reset(fleet: &Fleet, client: u32, count: u32) {
 fn denied_clients_are_reset_and_others_are_served() {
     let fleet = Fleet::new(1);
     let denied = fleet.block.client(0).to_string();
-    let proxy = Proxy::start(&fleet.settings.clone().set("deny", denied));
+    let settings = fleet.settings.clone().set("deny", denied);
+    let proxy = Proxy::builder(&settings)
+        .env("RUST_LOG", "info,tcpffee::session=trace")
+        .start();
     all_reset(&fleet, 0, 3);
     assert_eq!(fleet.served_by(1, PORT), "g0");
     let session = proxy.log.wait_session("a denied one", |_| true);

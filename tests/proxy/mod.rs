@@ -32,6 +32,7 @@ mod keys;
 mod keys_without_address;
 mod lasting_orders;
 mod limits;
+mod list_files;
 mod listening;
 mod local_ports;
 mod logging;

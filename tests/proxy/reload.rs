@@ -407,3 +407,23 @@ fn a_reload_can_replace_an_address_by_the_wildcard() {
         assert_eq!(client::ask(elsewhere.ip(), elsewhere).unwrap(), "g0");
     });
 }
+
+#[test]
+fn a_reload_prints_the_warnings_of_the_file_but_not_those_of_the_environment() {
+    let fleet = Fleet::on_ports(1, &[PORT]);
+    let builder = Proxy::builder(&fleet.settings).env("TCPFFEE_NO_SUCH", "1");
+    let mut proxy = builder.start();
+    let warning = "warning: ";
+    assert!(!proxy.reload(&fleet.settings).text.contains(warning));
+    let settings = fleet.settings.clone().set("deny", "0.0.0.0/0");
+    let own_listener = [(PORT, fleet.listener(PORT).to_string())];
+    let reply = proxy.reload(&settings.group_ports(1, &own_listener));
+    let said = [
+        "no IPv4 client is served",
+        "a listener of this proxy itself",
+    ];
+    crate::operators::expect(&reply, 0, &said);
+    assert_eq!(reply.text.matches(warning).count(), 2, "{}", reply.text);
+    let events = http::get(proxy.statistics(), "/api/v1/events").text();
+    assert!(!events.contains(warning), "{events}");
+}

@@ -53,6 +53,7 @@ pub const MOVED_KEYS: &[&str] = &[
     "allow_file",
     "deny",
     "deny_file",
+    "deny_file_except",
     "unlimited_clients",
     "max_service_connections",
     "max_connections_per_client",

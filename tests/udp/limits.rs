@@ -65,7 +65,9 @@ fn deny_and_the_limit_of_a_client_apply() {
     let scene = Scene::new(1);
     let deny = vec![scene.fleet.block.client(2).to_string()];
     let settings = scene.settings().set("deny", deny);
-    let proxy = Proxy::start(&settings.set("max_connections_per_client", 1));
+    let proxy = Proxy::builder(&settings.set("max_connections_per_client", 1))
+        .env("RUST_LOG", "info,tcpffee::session=trace")
+        .start();
     scene.client(1, PORT).ask();
     for (number, end) in [(1, "client_connections"), (2, "denied")] {
         let client = scene.client(number, OTHER);

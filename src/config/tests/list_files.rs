@@ -6,7 +6,8 @@ use std::sync::Arc;
 use tempfile::NamedTempFile;
 
 use super::fixtures::{errors, file, problems, valid};
-use crate::config::{ProcessSettings, changes};
+use crate::config::access::{Access, Rejection, Role};
+use crate::config::{ListFile, ProcessSettings, changes};
 
 fn list(content: impl AsRef<[u8]>) -> NamedTempFile {
     let list = NamedTempFile::new().unwrap();
@@ -22,11 +23,24 @@ fn service(port: u16, lines: &str) -> String {
     format!("[services.s{port}]\nports = {port}\nservers = '192.0.2.1'\n{lines}\n")
 }
 
-/// Returns the denied networks of the service with `port`.
+/// Returns the setting `deny_file` with these files.
+fn deny_files(lists: &[&NamedTempFile]) -> String {
+    let paths = Vec::from_iter(lists.iter().map(|it| it.path()));
+    format!("deny_file = {paths:?}\n")
+}
+
+/// Returns the networks in `deny` and `deny_file` of the service with `port`.
 fn denied(config: &ProcessSettings, port: u16) -> Vec<String> {
     let service = config.services.iter().find(|it| it.ports == [port]);
-    let denied = service.unwrap().denied();
-    denied.networks().map(|it| it.1.to_string()).collect()
+    let lists = service.unwrap().access_lists();
+    let networks = lists.flat_map(|it| it.get().networks.clone());
+    networks.map(|it| it.to_string()).collect()
+}
+
+/// Returns why the service with `port` rejects the address.
+fn rejection(config: &ProcessSettings, port: u16, ip: &str, role: Role) -> Option<Rejection> {
+    let service = config.services.iter().find(|it| it.ports == [port]);
+    Access::of(service.unwrap()).rejection(ip.parse().unwrap(), role)
 }
 
 fn only_error(top: &str) -> String {
@@ -71,6 +85,10 @@ fn only_a_file_of_denied_clients_may_be_empty() {
     valid(&file(&setting("deny_file", &empty), ""));
     let error = only_error(&(setting("allow_file", &empty) + "allow = '192.0.2.0/24'"));
     assert!(error.contains(empty.path().to_str().unwrap()), "{error}");
+    // The top level has no ports here, and only passes the file on.
+    let top = format!("expiration = 9\n{}", setting("allow_file", &empty));
+    let [error] = errors(&(top + &service(1, ""))).try_into().unwrap();
+    assert!(error.contains("has no entry"), "{error}");
 }
 
 #[test]
@@ -87,7 +105,7 @@ fn services_share_one_copy_of_a_file_and_inherit_it_beside_their_own_list() {
     assert_eq!(denied(&config, 1), ["203.0.113.1/32", "198.51.100.1/32"]);
     assert!(denied(&config, 3).is_empty());
     let files = config.services.iter().flat_map(|it| &it.deny_file);
-    let lists = Vec::from_iter(files.map(|it| it.list.get()));
+    let lists = Vec::from_iter(files.map(|it| it.list().get()));
     assert_eq!(lists.len(), 3);
     assert!(lists.iter().all(|it| Arc::ptr_eq(it, &lists[0])));
     let [warning] = problems(&text.concat()).try_into().unwrap();
@@ -95,23 +113,157 @@ fn services_share_one_copy_of_a_file_and_inherit_it_beside_their_own_list() {
 }
 
 #[test]
-fn an_inherited_allow_file_that_widens_a_service_gives_a_warning() {
+fn a_service_whose_own_allow_has_entries_does_not_inherit_allow_file() {
     let country = list("192.0.2.0/24");
     let top = format!("expiration = 9\n{}", setting("allow_file", &country));
-    let warnings = |lines: &str| problems(&(top.clone() + &service(1, lines))).concat();
-    let narrow = "allow = '198.51.100.7'\n";
-    let warning = warnings(narrow);
-    assert!(
-        warning.contains("so 192.0.2.0/24 may use this service too"),
-        "{warning}"
-    );
-    for lines in [
-        String::new(),
-        narrow.to_owned() + &setting("allow_file", &country),
-        narrow.to_owned() + "allow_file = ''",
+    let office = "allow = '198.51.100.7'\n";
+    for (lines, expected) in [
+        (office.to_owned(), [true, false, false]),
+        (
+            office.to_owned() + &setting("allow_file", &country),
+            [true, true, false],
+        ),
+        (String::new(), [false, true, false]),
+        ("allow = []".to_owned(), [false, true, false]),
     ] {
-        assert_eq!(warnings(&lines), "", "{lines}");
+        let text = top.clone() + &service(1, &lines);
+        let is_served = |ip| rejection(&valid(&text), 1, ip, Role::Client).is_none();
+        let served = ["198.51.100.7", "192.0.2.1", "203.0.113.1"].map(is_served);
+        assert_eq!((served, problems(&text)), (expected, Vec::new()), "{lines}");
     }
+}
+
+#[test]
+fn an_inherited_allow_that_widens_an_own_allow_file_gives_a_warning() {
+    let office = list("198.51.100.7");
+    let own = service(1, &setting("allow_file", &office));
+    let text = format!("expiration = 9\nallow = '192.0.2.0/24'\n{own}");
+    let [warning] = problems(&text).try_into().unwrap();
+    assert!(warning.contains("so 192.0.2.0/24 may use"), "{warning}");
+    assert_eq!(problems(&(text + "allow = []")).concat(), "");
+}
+
+#[test]
+fn deny_file_except_is_inherited_and_outranks_only_deny_file() {
+    use Rejection::{InDeny, InDenyFile, NotInAllow};
+    let private = list("10.0.0.0/8");
+    let top = "expiration = 9\ndeny = '10.1.0.6'\ndeny_file_except = '10.1.0.0/16'\n";
+    let config = valid(
+        &[
+            top.to_owned() + &setting("deny_file", &private),
+            service(1, ""),
+            service(2, "deny_file_except = '10.2.0.0/16'"),
+            service(3, "allow = '192.0.2.0/24'"),
+        ]
+        .concat(),
+    );
+    for (port, role, expected) in [
+        (1, Role::Client, [None, Some(InDeny), Some(InDenyFile)]),
+        (1, Role::Balancer, [None, Some(InDeny), None]),
+        (2, Role::Client, [Some(InDenyFile), Some(InDeny), None]),
+        (
+            3,
+            Role::Client,
+            [Some(NotInAllow), Some(InDeny), Some(InDenyFile)],
+        ),
+        (
+            3,
+            Role::Balancer,
+            [Some(NotInAllow), Some(InDeny), Some(NotInAllow)],
+        ),
+    ] {
+        let found =
+            ["10.1.0.5", "10.1.0.6", "10.2.0.5"].map(|ip| rejection(&config, port, ip, role));
+        assert_eq!(found, expected, "{port}, {role:?}");
+    }
+}
+
+#[test]
+fn no_warning_says_that_deny_file_resets_a_balancer_or_an_exception() {
+    let private = list("10.0.0.0/8");
+    let warnings =
+        |lines: &str| problems(&file(&(setting("deny_file", &private) + lines), "")).concat();
+    assert_eq!(warnings("accept_proxy_from = '10.0.0.5'"), "");
+    assert_eq!(
+        warnings("allow = '10.1.0.0/16'\ndeny_file_except = '10.1.2.0/24'"),
+        ""
+    );
+    assert!(warnings("allow = '10.1.0.0/16'").contains("no client is served"));
+}
+
+#[test]
+fn bits_beyond_a_very_short_prefix_are_a_cut_line() {
+    for (entry, meant) in [
+        ("198.51.100.0/2", Some("192.0.0.0/2")),
+        ("198.51.100.0/7", Some("198.0.0.0/7")),
+        ("2001:db8::/15", Some("2000::/15")),
+        ("198.51.100.0/8", None),
+        ("224.0.0.0/3", None),
+        ("2001:db8::/16", None),
+        ("fc00::/7", None),
+    ] {
+        let error = ListFile::read(list(entry).path()).err();
+        assert_eq!(error.is_some(), meant.is_some(), "{entry}: {error:?}");
+        if let Some((error, meant)) = error.zip(meant) {
+            let parts = [entry, "bits beyond its prefix", meant];
+            assert!(parts.iter().all(|it| error.contains(it)), "{error}");
+        }
+    }
+}
+
+#[test]
+fn a_file_in_another_encoding_is_refused_by_name() {
+    let without_mark = Vec::from_iter("192.0.2.1".encode_utf16().flat_map(u16::to_le_bytes));
+    let error = ListFile::read(list(without_mark).path()).unwrap_err();
+    assert!(
+        error.contains("UTF-16 without a byte-order mark"),
+        "{error}"
+    );
+}
+
+#[test]
+fn a_relative_path_is_refused_even_if_the_file_exists() {
+    let error = only_error("deny_file = 'Cargo.toml'");
+    assert!(error.contains("expected an absolute path"), "{error}");
+}
+
+#[test]
+fn a_setting_takes_up_to_16_files() {
+    let lists = Vec::from_iter((1..=17).map(|it| list(format!("192.0.2.{it}"))));
+    let lists = Vec::from_iter(&lists);
+    let config = valid(&(file("", "") + &service(1, &deny_files(&lists[..16]))));
+    assert_eq!(denied(&config, 1).len(), 16);
+    assert!(only_error(&deny_files(&lists)).contains("(at most 16)"));
+}
+
+#[test]
+fn a_reload_compares_files_by_path() {
+    let (published, own) = (&list("::1"), &list("::2\n::3"));
+    let config = |lists: &[_]| valid(&(file(&deny_files(lists), "") + &service(1, "")));
+    let [one, both, swapped] =
+        [&[published][..], &[own, published], &[published, own, own]].map(config);
+    let shown =
+        |old, new| Vec::from_iter(changes(old, new).changed.iter().map(ToString::to_string));
+    let own = format!("{} (2 networks)", own.path().display());
+    assert_eq!(shown(&one, &both), [format!("deny_file: added {own}")]);
+    assert_eq!(shown(&both, &swapped), [""; 0]);
+    assert_eq!(shown(&swapped, &one), [format!("deny_file: removed {own}")]);
+}
+
+#[test]
+fn reading_the_lists_again_reports_every_bad_file() {
+    let [allowed, blocked, own] = ["::1", "::2", "::3"].map(list);
+    let top = setting("allow_file", &allowed) + &deny_files(&[&blocked, &own]);
+    let config = valid(&file(&top, ""));
+    for (list, content) in [(&allowed, ""), (&blocked, "?"), (&own, "")] {
+        std::fs::write(list, content).unwrap();
+    }
+    let errors = config.read_lists_again().unwrap_err().concat();
+    let is_named = |list: &NamedTempFile| errors.contains(list.path().to_str().unwrap());
+    assert_eq!(
+        [&allowed, &blocked, &own].map(is_named),
+        [true, true, false]
+    );
 }
 
 #[test]
@@ -131,11 +283,24 @@ fn a_reload_reports_once_how_many_networks_came_and_went() {
 }
 
 #[test]
-fn a_file_counts_towards_the_most_networks_of_its_list() {
+fn a_file_that_is_too_large_or_no_list_is_not_read_to_its_end() {
+    let large = list("");
+    large.as_file().set_len((64 << 20) + 1).unwrap();
+    let error = ListFile::read(large.path()).unwrap_err();
+    assert!(error.contains("is larger than 64 MiB"), "{error}");
+    let error = ListFile::read(list("?\n".repeat(2_000)).path()).unwrap_err();
+    assert!(error.contains("has at least 1000 lines without"), "{error}");
+}
+
+#[test]
+#[ignore = "takes long"]
+fn each_file_may_have_a_million_networks_and_the_sum_has_no_limit() {
     let line = |at: u32| format!("{}\n", Ipv4Addr::from((20 << 24) + at));
-    let full = list(String::from_iter((0..200_000).map(line)));
-    let top = setting("deny_file", &full);
-    valid(&file(&format!("{top}deny = '20.0.0.1'"), ""));
-    let error = only_error(&format!("{top}deny = '21.0.0.1'"));
-    assert!(error.contains("200001 networks together"), "{error}");
+    let lines = String::from_iter((0..1_000_000).map(line));
+    let (full, own) = (list(lines.clone() + "20.0.0.1"), list("21.0.0.1"));
+    let top = deny_files(&[&full, &own]) + "deny = '22.0.0.1'";
+    let config = valid(&file(&top, ""));
+    assert_eq!(config.top_level().deny_file[0].content().count, 1_000_000);
+    let error = ListFile::read(list(lines + "21.0.0.1").path()).unwrap_err();
+    assert!(error.contains("more than 1000000 networks"), "{error}");
 }

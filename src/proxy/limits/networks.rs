@@ -1,38 +1,20 @@
-//! Matches clients against a service's `allow` and `deny`, with their files.
+//! Holds each service's `allow` and `deny`, with their files, as they are in force.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use arc_swap::ArcSwap;
 
-use crate::config::access::AccessList;
+use crate::config::access::{Access, Rejection, Role};
 use crate::config::networks::NetworkList;
 pub use crate::config::networks::Networks;
 use crate::config::{ProcessSettings, ServiceId, ServiceSettings};
+use crate::util::wait_until;
 
-/// A service's `allow` and `deny` lists. A client is accepted if it is not in `deny`, and `allow`
-/// is empty or contains the client.
-#[derive(Debug)]
-pub struct Access {
-    allow: AccessList,
-    deny: AccessList,
-}
-
-impl Access {
-    pub(crate) fn of(service: &ServiceSettings) -> Access {
-        Access {
-            allow: service.allowed(),
-            deny: service.denied(),
-        }
-    }
-
-    /// Returns whether `allow` and `deny` accept a client with this address.
-    pub fn admits(&self, ip: IpAddr) -> bool {
-        self.deny.key_with(ip).is_none()
-            && (self.allow.is_empty() || self.allow.key_with(ip).is_some())
-    }
-}
+/// How long a reload waits for workers that are just searching the replaced lists.
+const SEARCH_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// The `allow` and `deny` lists that are in force. Sessions use these, because the lists in their
 /// own settings are freed at a reload.
@@ -40,35 +22,43 @@ impl Access {
 pub(crate) struct AccessLists(ArcSwap<BTreeMap<ServiceId, Access>>);
 
 impl AccessLists {
-    /// Puts the lists of `new` in force, and frees those of `old`. A removed service keeps its lists
-    /// until the next call, because the workers still accept its clients for a moment.
+    /// Puts all lists of `new` in force at once, and frees those of `old`. A removed service keeps its
+    /// lists until the next call, because the workers still accept its clients for a moment.
     pub fn replace(&self, old: &ProcessSettings, new: &ProcessSettings) {
         let services = old.services.iter().chain(&new.services);
         let by_service = services.map(|it| (it.id, Access::of(it))).collect();
-        self.0.store(Arc::new(by_service));
-        lists_of(old).for_each(|it| it.release_unless_among(lists_of(new)));
+        let replaced = self.0.swap(Arc::new(by_service));
+        // Freeing a long list takes milliseconds, so do not leave that to a worker.
+        wait_until(SEARCH_TIMEOUT, || Arc::strong_count(&replaced) == 1);
+        NetworkList::release(lists_of(old), lists_of(new));
     }
 
-    /// Returns whether the service accepts a client with this address. If a removed service had
-    /// lists and they are gone, it accepts nobody.
-    pub fn admits(&self, service: &ServiceSettings, ip: IpAddr) -> bool {
-        match self.0.load().get(&service.id) {
-            Some(access) => access.admits(ip),
-            None => service.access_lists().all(NetworkList::is_empty),
+    /// Returns why the service rejects this address, or `None` if it accepts the address. If a removed
+    /// service had lists and they are gone, it accepts nobody.
+    pub fn rejection(
+        &self,
+        service: &ServiceSettings,
+        ip: IpAddr,
+        role: Role,
+    ) -> Option<Rejection> {
+        if let Some(access) = self.0.load().get(&service.id) {
+            access.rejection(ip, role)
+        } else if !service.deny.is_empty() {
+            Some(Rejection::InDeny)
+        } else {
+            let has_entries = service.access_lists().any(|it| !it.is_empty());
+            has_entries.then_some(Rejection::NotInAllow)
         }
     }
 
-    /// Returns the key `deny` or `deny_file`, if that setting has the address. Unlike `allow`, these
-    /// lists also apply to load balancers that send a PROXY protocol header.
-    pub fn denying_key(&self, service: &ServiceSettings, ip: IpAddr) -> Option<&'static str> {
-        match self.0.load().get(&service.id) {
-            Some(access) => access.deny.key_with(ip),
-            None => (!service.deny.is_empty() || service.deny_file.is_some()).then_some("deny"),
-        }
+    /// Returns a sentence that says why the service rejects a client with this address, or `None` if it
+    /// accepts the client.
+    pub fn explain(&self, service: ServiceId, ip: IpAddr) -> Option<String> {
+        self.0.load().get(&service)?.explain(ip)
     }
 }
 
-fn lists_of(config: &ProcessSettings) -> impl Iterator<Item = &NetworkList> {
+fn lists_of(config: &ProcessSettings) -> impl Iterator<Item = NetworkList> {
     config.services.iter().flat_map(|it| it.access_lists())
 }
 
@@ -87,7 +77,9 @@ mod tests {
         let text = format!("ports = 1\nexpiration = 9\nservers = '192.0.2.1'\n{lists}");
         let access = Access::of(valid(&text).top_level());
         let clients = clients.iter().map(|ip| ip.parse().expect("an address"));
-        clients.map(|ip| access.admits(ip)).collect()
+        clients
+            .map(|ip| access.rejection(ip, Role::Client).is_none())
+            .collect()
     }
 
     #[test]
@@ -184,6 +176,10 @@ mod tests {
                 let overlaps = covers || list.iter().any(|it| network.covers(it));
                 let found = (set.covers(network), set.overlaps(network));
                 assert_eq!(found, (covers, overlaps), "{network} and {list:?}");
+                let first = crate::config::network(&network.address.to_string()).unwrap();
+                let around = list.iter().copied().filter(|it| it.covers(&first));
+                let widest = around.min_by_key(|it| it.prefix);
+                assert_eq!(set.widest_with(first.address), widest, "{list:?}");
             }
         }
     }
@@ -242,7 +238,11 @@ mod tests {
 
     fn admits(lists: &AccessLists, file: &ProcessSettings) -> [bool; 2] {
         let service = file.services.last().unwrap();
-        ["10.0.0.1", "10.0.0.2"].map(|ip| lists.admits(service, ip.parse().unwrap()))
+        ["10.0.0.1", "10.0.0.2"].map(|ip| {
+            lists
+                .rejection(service, ip.parse().unwrap(), Role::Client)
+                .is_none()
+        })
     }
 
     #[test]
@@ -257,6 +257,22 @@ mod tests {
         assert_eq!(admits(&lists, &old), [false, true]);
         lists.replace(&old, &new);
         assert_eq!(admits(&lists, &old), [true, false]);
+        assert!(old_list.upgrade().is_none());
+    }
+
+    #[test]
+    fn an_updated_list_file_applies_to_old_settings_and_frees_its_old_networks() {
+        let list = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&list, "10.0.0.1").unwrap();
+        let config = file("a", &format!("[]\ndeny_file = {:?}", list.path()));
+        let (of_session, lists) = (config.clone(), AccessLists::default());
+        lists.replace(&config, &config);
+        let old_list = Arc::downgrade(&config.top_level().deny_file[0].list().get());
+        std::fs::write(&list, "10.0.0.2").unwrap();
+        config.update_lists(&config.read_lists_again().unwrap());
+        assert_eq!(admits(&lists, &of_session), [false, true]);
+        lists.replace(&config, &config);
+        assert_eq!(admits(&lists, &of_session), [true, false]);
         assert!(old_list.upgrade().is_none());
     }
 

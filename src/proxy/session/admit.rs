@@ -8,6 +8,7 @@
 use std::time::Duration;
 
 use super::{Session, Step, Transport};
+use crate::config::access::{Rejection, Role};
 use crate::proxy::End;
 use crate::proxy::worker::Context;
 use crate::stick_table::ClientIp;
@@ -20,10 +21,14 @@ impl<T: Transport> Session<T> {
     /// Checks the client against `allow`, `deny` and the per-client limits, and counts the session
     /// towards those limits.
     pub(super) fn admit_client(&mut self, cx: &mut Context) -> Step {
+        self.admit(cx, Role::Client)
+    }
+
+    /// Works like [`Session::admit_client`], but can also admit a load balancer's own connection, such
+    /// as its health check.
+    pub(super) fn admit(&mut self, cx: &mut Context, role: Role) -> Step {
+        self.check_lists(cx, role)?;
         let service = self.service_in_force(cx);
-        if !self.is_allowed(cx) {
-            return Err(self.refuse_address(cx));
-        }
         let ip = self.client_address.ip();
         let rate = service.config.rate_limit_of(ip);
         if let Some(max) = service.config.connection_limit_of(ip) {
@@ -53,19 +58,32 @@ impl<T: Transport> Session<T> {
         self.client_ip().in_service(self.config().id)
     }
 
-    /// Returns whether `allow` and `deny` accept the client.
+    /// Returns whether `allow`, `deny` and their files accept the client.
     pub(super) fn is_allowed(&self, cx: &Context) -> bool {
-        cx.shared
-            .access
-            .admits(self.config(), self.client_address.ip())
+        self.rejection(cx, Role::Client).is_none()
     }
 
-    pub(super) fn refuse_address(&self, cx: &Context) -> End {
+    pub(super) fn rejection(&self, cx: &Context, role: Role) -> Option<Rejection> {
         let ip = self.client_address.ip();
-        match cx.shared.access.denying_key(self.config(), ip) {
-            Some(key) => self.refuse_with(cx, End::Denied, &format_args!(" (it is in {key})")),
-            None => self.refuse_with(cx, End::Denied, &" (it is not in allow)"),
+        cx.shared.access.rejection(self.config(), ip, role)
+    }
+
+    /// Refuses the session unless `allow`, `deny` and their files accept its address.
+    pub(super) fn check_lists(&mut self, cx: &Context, role: Role) -> Step {
+        match self.rejection(cx, role) {
+            Some(why) => Err(self.refuse_address(cx, why)),
+            None => Ok(()),
         }
+    }
+
+    pub(super) fn refuse_address(&mut self, cx: &Context, why: Rejection) -> End {
+        self.is_blocked = why != Rejection::NotInAllow;
+        let details = match why {
+            Rejection::InDeny => " (it is in deny)",
+            Rejection::InDenyFile => " (it is in deny_file)",
+            Rejection::NotInAllow => " (it is not in allow)",
+        };
+        self.refuse_with(cx, End::Denied, &details)
     }
 
     /// Counts an admitted session towards `max_connections_per_client`, if that limit applies and

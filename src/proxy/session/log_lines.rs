@@ -1,4 +1,5 @@
 //! Logs a line when a session ends, and at the level `debug` also when its server is connected.
+//! A session that `deny` or `deny_file` refuses has its line only at the level `trace`.
 
 use std::fmt::{self, Display};
 use std::net::SocketAddr;
@@ -38,10 +39,17 @@ impl<T: Transport> Session<T> {
         source: Option<SocketAddr>,
         now: Millis,
     ) {
-        if log_enabled!(target: TARGET, Level::Info) {
+        // One blocked client could fill the journal, which would then drop the lines of other clients.
+        let level = if self.is_blocked {
+            Level::Trace
+        } else {
+            Level::Info
+        };
+        if log_enabled!(target: TARGET, level) {
             let (sent, received) = self.transport.bytes();
-            log::info!(
+            log::log!(
                 target: TARGET,
+                level,
                 "{} in={sent} out={received} queued_ms={} connect_ms={} duration_ms={} end={end}{}",
                 self.first_fields(),
                 self.queued_ms,

@@ -285,6 +285,8 @@ pub struct Session<T: Transport> {
     /// Whether the session's failure has already been recorded with a detailed cause, so that
     /// closing must not record it again.
     is_refused: Cell<bool>,
+    /// Whether `deny` or `deny_file` has refused the session.
+    is_blocked: bool,
     /// The parts of the client's key other than its address.
     message_key: MessageKey,
 
@@ -379,6 +381,7 @@ impl<T: Transport> Session<T> {
             movable_at: OnceCell::new(),
             is_counted: false,
             is_refused: Cell::new(false),
+            is_blocked: false,
             message_key: MessageKey::None,
             assignment: None,
             group_cell: None,

@@ -28,10 +28,12 @@ use super::request::Request;
 use super::response::Response;
 #[cfg(test)]
 use super::spec::document::{Busy, Refused};
+use crate::config::ListFile;
 use crate::health::Durations;
 use crate::net::address::Port;
 use crate::proxy::generation::Generation;
 use crate::proxy::{End, GroupTraffic, PortTraffic};
+use crate::util::event_log::Timestamp;
 use format::{Names, Text};
 
 /// Returns the metrics for Prometheus
@@ -60,6 +62,8 @@ struct Snapshot {
     pub lost_sessions: [(&'static str, u64); 3],
     /// The virtual IPs of the cluster.
     pub virtual_ips: Vec<VirtualIpState>,
+    /// The files of `allow_file` and `deny_file`.
+    pub lists: Vec<List>,
     /// The services, as `/api/v1/services` shows them.
     pub services: Vec<ServiceSummary>,
     /// The connection counters of each listening port. The entry
@@ -83,6 +87,25 @@ struct Snapshot {
     pub names: Names,
 }
 
+/// A file of `allow_file` or `deny_file`, as it was when it was read.
+#[derive(Clone, Debug)]
+struct List {
+    path: String,
+    networks: u64,
+    modified: Timestamp,
+}
+
+impl List {
+    fn of(file: ListFile) -> List {
+        let content = file.content();
+        List {
+            path: file.path.display().to_string(),
+            networks: content.count as u64,
+            modified: Timestamp(content.modified),
+        }
+    }
+}
+
 impl Snapshot {
     fn take(statistics: &Statistics) -> Snapshot {
         let proxy = &statistics.sources.proxy;
@@ -99,6 +122,7 @@ impl Snapshot {
             ]
             .map(|(action, count)| (action, count.load(Ordering::Relaxed))),
             virtual_ips: statistics.virtual_ip_states(),
+            lists: Vec::from_iter(generation.config.list_files().into_values().map(List::of)),
             services: statistics.services(),
             ports: proxy.ports(),
             ended_without_group: End::ALL.map(|end| proxy.ended_without_group(end)),

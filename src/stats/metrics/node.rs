@@ -53,6 +53,25 @@ pub const METRICS: &[Metric<Snapshot>] = &[
         |node, out| out.value(unix_seconds(node.overview.reloads.last_success)),
     ),
     gauge(
+        "tcpffee_list_networks",
+        "Networks in force from each file of allow_file and deny_file.",
+        |node, out| {
+            for list in &node.lists {
+                out.add(&[("path", &list.path)], list.networks);
+            }
+        },
+    ),
+    gauge(
+        "tcpffee_list_modified_timestamp_seconds",
+        "Unix time of the last modification of each list file, as it was when the file was read. An \
+         old time shows a stale list.",
+        |node, out| {
+            for list in &node.lists {
+                out.add(&[("path", &list.path)], unix_seconds(list.modified));
+            }
+        },
+    ),
+    gauge(
         "tcpffee_connections",
         "Open connections and UDP sessions by listening port, such as 5060 or udp/5060.",
         |node, out| by_port(node, out, |port| port.connections),

@@ -12,6 +12,7 @@ use rustix::io::Errno;
 use rustix::net::{RecvFlags, getsockname, recv};
 
 use super::{Stage, Tcp};
+use crate::config::access::{Rejection, Role};
 use crate::config::{MessagePart, ProxyHeader};
 use crate::logging::RateLimit;
 use crate::net::first_message::{self, Found, Missing};
@@ -33,12 +34,11 @@ static SLICE_LATE: RateLimit = RateLimit::new();
 /// Methods that read the PROXY protocol header from a load balancer.
 impl Session<Tcp> {
     /// Starts to read the PROXY protocol header from a load balancer. The balancer's own address is
-    /// checked against `deny`, but not against `allow` or the per-client limits, because it is not
-    /// a client.
+    /// checked against `deny`, but not against `deny_file`, `allow` or the per-client limits, because
+    /// it is not a client.
     pub(super) fn expect_proxy_header(&mut self, cx: &mut Context) -> Step {
-        let ip = self.client_address.ip();
-        if cx.shared.access.denying_key(self.config(), ip).is_some() {
-            return Err(self.refuse_address(cx));
+        if let Some(why @ Rejection::InDeny) = self.rejection(cx, Role::Balancer) {
+            return Err(self.refuse_address(cx, why));
         }
         let deadline = cx.now
             + if self.may_lack_header() {
@@ -77,7 +77,7 @@ impl Session<Tcp> {
                         .take_front(length, &cx.shared.buffered);
                     return self.take_header(cx, header);
                 }
-                Err(_) if self.may_lack_header() => return self.after_header(cx),
+                Err(_) if self.may_lack_header() => return self.after_header(cx, Role::Client),
                 Err(malformed) => {
                     let why = format_args!(": {malformed}");
                     return Err(self.refuse_with(cx, End::ProxyHeaderInvalid, &why));
@@ -91,7 +91,7 @@ impl Session<Tcp> {
     fn end_before_header(&mut self, cx: &mut Context) -> Step {
         let (has_sent, is_cut) = (self.transport.has_data(), self.transport.client.is_cut());
         if self.may_lack_header() && (has_sent || !is_cut) {
-            self.after_header(cx)
+            self.after_header(cx, Role::Client)
         } else if has_sent && !is_cut {
             let why = ": the connection ended within the header";
             Err(self.refuse_with(cx, End::ProxyHeaderInvalid, &why))
@@ -103,6 +103,7 @@ impl Session<Tcp> {
     /// Applies a complete PROXY protocol header. If the header has addresses, its source becomes
     /// the session's client address.
     fn take_header(&mut self, cx: &mut Context, header: Header) -> Step {
+        let sender = self.client_address.ip().to_canonical();
         if let Some(Addresses {
             source,
             destination,
@@ -116,7 +117,12 @@ impl Session<Tcp> {
                 tlvs: header.tlvs,
             }));
         }
-        self.after_header(cx)
+        // A balancer's health check has a header without addresses, or with the balancer's own.
+        if self.client_address.ip().to_canonical() == sender {
+            self.after_header(cx, Role::Balancer)
+        } else {
+            self.after_header(cx, Role::Client)
+        }
     }
 
     /// Handles a timeout while waiting for the PROXY protocol header. If the header is optional and
@@ -125,7 +131,7 @@ impl Session<Tcp> {
     pub(super) fn proxy_header_timeout(&mut self, cx: &mut Context) -> Step {
         let deadline = self.accepted + HEADER_TIMEOUT;
         if self.may_lack_header() {
-            self.after_header(cx)
+            self.after_header(cx, Role::Client)
         } else if cx.now < deadline {
             self.wait_for_bytes(cx, Stage::ProxyHeader { deadline })
         } else {
@@ -135,13 +141,13 @@ impl Session<Tcp> {
 
     /// Admits and routes the client once its PROXY protocol header has been read or found absent.
     /// All bytes that are still buffered are the client's data.
-    fn after_header(&mut self, cx: &mut Context) -> Step {
+    fn after_header(&mut self, cx: &mut Context, role: Role) -> Step {
         let client = &mut self.transport.client;
         // If the socket is not registered yet, registering it will report any further input. If it
         // is registered, assume that input remains.
         client.readable = client.watched != Watch::Nothing;
         self.state = State::Running;
-        self.admit_client(cx)?;
+        self.admit(cx, role)?;
         if !self.needs_first_message(cx) {
             return self.route(cx);
         }

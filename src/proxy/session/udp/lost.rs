@@ -7,7 +7,7 @@ use rustix::net::sockopt;
 
 use super::calls::Dialog;
 use super::{Header, Udp};
-use crate::proxy::End;
+use crate::config::access::Role;
 use crate::proxy::lasting::{Ends, Record};
 use crate::proxy::session::{MessageKey, Session, Step};
 use crate::proxy::sockets::stream::Stream;
@@ -75,9 +75,7 @@ impl Session<Udp> {
             (None, Some(part)) if needs_message => self.take_key_of_datagram(cx, &part, &[]),
             _ => {}
         }
-        if !self.is_allowed(cx) {
-            return Err(End::Denied);
-        }
+        self.check_lists(cx, Role::Client)?;
         self.count_client(cx);
         let (client, (socket, port)) = (&mut self.transport, lost.socket);
         client.local_port = Some(port);

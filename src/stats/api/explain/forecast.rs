@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use super::question::Question;
 use super::{Outcome, advice};
 use crate::cluster::ClusterView;
+use crate::config::access::{Rejection, Role};
 use crate::groups::Status;
 use crate::net::address::Port;
 use crate::proxy::End;
@@ -13,7 +14,7 @@ use crate::proxy::generation::Generation;
 use crate::proxy::service::Service;
 use crate::stats::api::Sources;
 use crate::stick_table::StickTable;
-use crate::stick_table::{AddressFilter, Key, KeyRef};
+use crate::stick_table::{Key, KeyRef};
 use crate::util::listed;
 
 /// The maximum number of ports or port ranges for which a separate forecast is computed.
@@ -135,7 +136,8 @@ impl Forecaster<'_> {
         let needs_header = service.balancers.contains(ip)
             && !service.optional_balancers.contains(ip)
             && ports.iter().any(|it| !it.is_udp());
-        let config = &service.config;
+        let (config, access) = (&service.config, self.sources.proxy.access());
+        let rejection = access.explain(config.id, ip);
         let is_loopback = |ip: &IpAddr| ip.to_canonical().is_loopback();
         let is_proxied =
             !config.accept_proxy_from.is_empty() || !config.accept_proxy_optional_from.is_empty();
@@ -162,24 +164,14 @@ impl Forecaster<'_> {
                 format!("bind_addr has no {family} address{and}"),
             );
         } else if needs_header
-            && self
-                .sources
-                .proxy
-                .access()
-                .denying_key(&service.config, ip)
-                .is_none()
+            && access.rejection(config, ip, Role::Balancer) != Some(Rejection::InDeny)
         {
             forecast.note("accept_proxy_from has this address, so a connection must begin with a PROXY protocol header");
-        } else if !self.sources.proxy.access().admits(&service.config, ip) {
-            let deny = service.config.denied();
-            let mut entries = deny.networks();
-            let why = match entries.find(|it| AddressFilter::Network(*it.1).contains(ip)) {
-                Some((key, entry)) => format!("{key} has {entry}"),
-                None if service.config.allow_file.is_some() => {
-                    "no entry of allow or allow_file has this address".to_owned()
-                }
-                None => "no entry of allow has this address".to_owned(),
-            };
+            // A datagram has no header, so its sender is a client.
+            if let Some(why) = rejection.filter(|_| ports.iter().any(|it| it.is_udp())) {
+                forecast.note(format!("its datagrams are dropped: {why}"));
+            }
+        } else if let Some(why) = rejection {
             forecast.warn(Outcome::Refused, End::Denied, why);
         } else if let Some((end, limit)) =
             self.sources.proxy.reached_client_limit(&service.config, ip)

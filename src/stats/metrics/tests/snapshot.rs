@@ -16,7 +16,7 @@ use crate::stats::api::process::Process;
 use crate::stats::api::raft::{Conflict, Member, Raft, RaftCounts, RaftGroup, RaftRole};
 use crate::stats::api::services::ServiceSummary;
 use crate::stats::api::virtual_ips::VirtualIpState;
-use crate::stats::metrics::Snapshot;
+use crate::stats::metrics::{List, Snapshot};
 use crate::stick_table::replicated::node::NodeCounts;
 use crate::util::event_log::Timestamp;
 use crate::util::histogram::Histogram;
@@ -48,6 +48,11 @@ pub fn snapshot() -> Snapshot {
             address: "192.0.2.100".to_owned(),
             is_held: false,
             is_unheld: true,
+        }],
+        lists: vec![List {
+            path: "/etc/tcpffee/blocked.txt".to_owned(),
+            networks: 38,
+            modified: Timestamp(SystemTime::UNIX_EPOCH + Duration::from_secs(39)),
         }],
         services: vec![ServiceSummary {
             name: Some("mail".to_owned()),

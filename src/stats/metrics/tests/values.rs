@@ -10,7 +10,10 @@ type Expected<'a> = (&'a str, &'a [(&'a str, &'a str)], f64);
 fn every_metric_has_its_own_value() {
     let exposition = Exposition::parse(&snapshot().to_text());
     let value = |metric: &str, labels: &[(&str, &str)]| exposition.value(metric, labels);
+    let list = [("path", "/etc/tcpffee/blocked.txt")];
     let expected: &[Expected<'_>] = &[
+        ("tcpffee_list_networks", &list, 38.0),
+        ("tcpffee_list_modified_timestamp_seconds", &list, 39.0),
         ("tcpffee_build_info", &[("version", "1.2.3")], 1.0),
         ("tcpffee_healthy", &[], 1.0),
         ("tcpffee_ready", &[], 0.0),
