@@ -5,9 +5,10 @@ use std::fmt::Display;
 use std::ops::RangeInclusive;
 use std::str::FromStr;
 
+use percent_encoding::percent_decode_str;
+
 use super::api::Statistics;
 use super::response::Response;
-use crate::util::bytes::hex_digit;
 use crate::util::quoted;
 
 /// The path of the page that reports whether this node is healthy.
@@ -172,29 +173,20 @@ pub enum Plus {
 /// # Errors
 /// Returns a 400 response if the encoding is invalid, or the result is not UTF-8.
 pub fn percent_decoded(text: &str, plus: Plus) -> Result<Cow<'_, str>, Response> {
-    let is_plain = |byte| byte != b'%' && (byte != b'+' || plus == Plus::IsPlus);
-    if text.bytes().all(is_plain) {
-        return Ok(Cow::Borrowed(text));
+    // The decoder would leave a malformed escape as it is.
+    let is_escape = |rest: &str| rest.bytes().take(2).filter(u8::is_ascii_hexdigit).count() == 2;
+    if !text.split('%').skip(1).all(is_escape) {
+        let detail = format!("% needs two hexadecimal digits in {}", quoted(text));
+        return Err(Response::problem(400, detail));
     }
-    let mut bytes = Vec::with_capacity(text.len());
-    let mut rest = text.bytes();
-    while let Some(byte) = rest.next() {
-        bytes.push(match byte {
-            b'%' => {
-                let mut digit = || rest.next().and_then(hex_digit);
-                let (Some(high), Some(low)) = (digit(), digit()) else {
-                    let detail = format!("% needs two hexadecimal digits in {}", quoted(text));
-                    return Err(Response::problem(400, detail));
-                };
-                high << 4 | low
-            }
-            b'+' if plus == Plus::IsSpace => b' ',
-            byte => byte,
-        });
-    }
-    let text = String::from_utf8(bytes);
-    text.map(Cow::Owned)
-        .map_err(|_| Response::problem(400, "the percent-encoded text is not UTF-8"))
+    let decoded = if plus == Plus::IsSpace && text.contains('+') {
+        let spaced = text.replace('+', " ");
+        let decoded = percent_decode_str(&spaced).decode_utf8();
+        decoded.map(|it| Cow::Owned(it.into_owned()))
+    } else {
+        percent_decode_str(text).decode_utf8()
+    };
+    decoded.map_err(|_| Response::problem(400, "the percent-encoded text is not UTF-8"))
 }
 
 #[cfg(test)]
@@ -248,6 +240,16 @@ mod tests {
         assert!(detail(Query::parse("a=1&a=2").unwrap_err()).contains("twice"));
         assert!(detail(Query::parse("a=%ff").unwrap_err()).contains("UTF-8"));
         assert!(detail(Query::parse("a").unwrap().finish().unwrap_err()).contains("takes none"));
+    }
+
+    #[test]
+    fn an_escape_needs_two_digits_and_is_decoded_once() {
+        for bad in ["%", "a%4", "%4g", "%%41", "%+1", "%é", "%4%41"] {
+            let detail = detail(percent_decoded(bad, Plus::IsSpace).unwrap_err());
+            assert!(detail.contains("two hexadecimal digits"), "{bad}: {detail}");
+        }
+        let decoded = percent_decoded("%2541+%c3%A9é", Plus::IsSpace);
+        assert_eq!(decoded.unwrap(), "%41 éé");
     }
 
     #[test]

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 #[cfg(test)]
 use utoipa::ToSchema;
 
-use super::health::is_failing;
+use super::failing::is_failing;
 use super::healthchecks::Check;
 use super::hosts::{GroupsByHost, HostsInUse};
 use super::{Statistics, page_response, seconds};

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 #[cfg(test)]
@@ -15,7 +14,6 @@ use crate::config;
 use crate::groups::{FAILURE_LASTS, Group, Status};
 use crate::health::IgnoredPorts;
 use crate::logging::Program;
-use crate::proxy::End;
 use crate::proxy::generation::Generation;
 use crate::proxy::service::Service;
 use crate::stats::request::{Access, Request};
@@ -27,7 +25,6 @@ use crate::stats::spec::document::Refused;
 use crate::stick_table::replicated::ops::VERSION;
 use crate::util::clock::Millis;
 use crate::util::counted;
-use crate::util::locks::Lock;
 use crate::util::node_hosts::with_hosts;
 
 /// The maximum number of lines about one kind of problem. An extra line gives the number of omitted
@@ -36,8 +33,6 @@ const MAX_LINES: usize = 20;
 /// The health page warns that the stick table is nearly full when it reaches this percentage of
 /// `stick_table_max_entries`.
 const NEARLY_FULL_PERCENT: u64 = 95;
-/// How long a past event, such as a lost log line, remains a warning on the health page.
-const RECENT: Duration = Duration::from_secs(60);
 
 /// Reports whether this node is healthy
 ///
@@ -258,12 +253,7 @@ impl Statistics {
         }
         warnings.extend(full_services(generation));
         warnings.extend(full_groups(generation));
-        let now = Instant::now();
-        let recent = self.recent_problems.locked();
-        let recent = RecentProblem::ALL
-            .into_iter()
-            .filter(|&problem| recent.include(problem, now));
-        warnings.extend(recent.map(|problem| problem.warning().to_owned()));
+        warnings.extend(self.recent_warnings());
         let peers = self
             .sources
             .cluster
@@ -275,29 +265,6 @@ impl Statistics {
         warnings.extend(cluster_health::lost_members(raft, &self.peers()));
         warnings.extend(generation.config.missing_secret_warning().map(String::from));
         warnings
-    }
-
-    /// Samples the counter of each `RecentProblem`, and records which counters have grown. Must be
-    /// called once a second.
-    pub(in crate::stats) fn note_recent_problems(&self) {
-        let proxy = &self.sources.proxy;
-        let count = |problem| match problem {
-            RecentProblem::AcceptPaused => proxy.accept_pauses(),
-            RecentProblem::LogLinesLost => crate::logging::lines_lost(),
-            RecentProblem::NoSourcePort => proxy.ended(End::NoPort),
-            RecentProblem::GroupFull => proxy.ended(End::GroupFull) + proxy.ended(End::Evicted),
-            RecentProblem::LocalError => proxy.ended(End::LocalError),
-        };
-        self.recent_problems.locked().update(count, Instant::now());
-    }
-
-    /// Samples the counter of each `RecentProblem` without raising warnings. Call this after an
-    /// upgrade, so that counts inherited from the old process are not reported as new problems.
-    pub(super) fn dismiss_past_problems(&self) {
-        self.note_recent_problems();
-        for (_, grew_at) in &mut self.recent_problems.locked().0 {
-            *grew_at = None;
-        }
     }
 }
 
@@ -334,26 +301,6 @@ fn groups_not_up(generation: &Generation) -> impl Iterator<Item = (String, Topic
     let listed = not_up.into_iter().take(MAX_LINES);
     let topics = listed.map(|(group, _)| Topic::StatusOfGroup(group.id.0));
     lines.into_iter().zip(topics.chain([Topic::Groups]))
-}
-
-/// Returns whether the group's server is failing. That is the case if it fails its health checks,
-/// has failed a check with `rise = "manual"` and was not enabled since, or has a target that has
-/// recently failed clients.
-pub(in crate::stats) fn is_failing(group: &Group, now: Millis) -> bool {
-    // The checks also drain a working server whose address has left the name of `discover`.
-    let has_only_left = group.settings.has_left() && group.health.failed_checks().is_none();
-    (group.state().fails_checks && !has_only_left)
-        || group.state().is_held
-        || group.fails_clients(now)
-}
-
-/// Returns the word that people see for a group: `Failing`, or else the group's status.
-pub(super) fn shown_status(group: &Group, now: Millis) -> String {
-    if is_failing(group, now) {
-        "Failing".to_owned()
-    } else {
-        group.status().to_string()
-    }
 }
 
 /// Returns a warning for each group with a target that has recently refused a connect or let it
@@ -521,100 +468,4 @@ pub(super) fn limited<T>(
         lines.push(format!("{left_out} more {more}"));
     }
     lines
-}
-
-/// A kind of problem that is visible only as a counter. The health page shows a warning for one
-/// minute after the counter has grown.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum RecentProblem {
-    AcceptPaused,
-    LogLinesLost,
-    NoSourcePort,
-    GroupFull,
-    LocalError,
-}
-
-impl RecentProblem {
-    const ALL: [RecentProblem; 5] = [
-        RecentProblem::AcceptPaused,
-        RecentProblem::LogLinesLost,
-        RecentProblem::NoSourcePort,
-        RecentProblem::GroupFull,
-        RecentProblem::LocalError,
-    ];
-
-    fn warning(self) -> &'static str {
-        match self {
-            RecentProblem::AcceptPaused => {
-                "in the last minute, accepting clients paused because descriptors or memory ran out"
-            }
-            RecentProblem::LogLinesLost => "in the last minute, log lines were lost",
-            RecentProblem::NoSourcePort => {
-                "in the last minute, clients were reset because all source ports for a target were in \
-                 use (no_port): widen net.ipv4.ip_local_port_range, or add addresses to bind_source if \
-                 many clients share one and the group is not transparent"
-            }
-            RecentProblem::GroupFull => {
-                "in the last minute, clients were reset because their group was full (group_full, \
-                 queue_full): raise groups.N.max_connections, or add groups; or they made room for another \
-                 service: raise max_connections"
-            }
-            RecentProblem::LocalError => {
-                "in the last minute, clients were reset because this host could not connect to a \
-                 target (local_error): it lacked descriptors, memory or an address of bind_source; see \
-                 the log"
-            }
-        }
-    }
-}
-
-/// For each `RecentProblem`, the last sampled value of its counter and the time at which the
-/// counter last grew.
-#[derive(Default)]
-pub(super) struct RecentProblems([(u64, Option<Instant>); RecentProblem::ALL.len()]);
-
-impl RecentProblems {
-    fn update(&mut self, count: impl Fn(RecentProblem) -> u64, now: Instant) {
-        for ((last, grew_at), problem) in self.0.iter_mut().zip(RecentProblem::ALL) {
-            let count = count(problem);
-            if count > *last {
-                (*last, *grew_at) = (count, Some(now));
-            }
-        }
-    }
-
-    fn include(&self, problem: RecentProblem, now: Instant) -> bool {
-        let (_, grew_at) = self.0[problem as usize];
-        grew_at.is_some_and(|at| now.saturating_duration_since(at) < RECENT)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_problem_is_recent_for_a_minute() {
-        let start = Instant::now();
-        let after = |seconds| start + Duration::from_secs(seconds);
-        let count_of = |counted: RecentProblem, count: u64| {
-            move |problem| if problem == counted { count } else { 0 }
-        };
-        let included = |recent: &RecentProblems, now| {
-            RecentProblem::ALL.map(|problem| recent.include(problem, now))
-        };
-        let none = [false; RecentProblem::ALL.len()];
-        let mut recent = RecentProblems::default();
-        recent.update(|_| 0, start);
-        assert_eq!(included(&recent, start), none);
-        for (at, problem) in RecentProblem::ALL.into_iter().enumerate() {
-            let mut recent = RecentProblems::default();
-            recent.update(count_of(problem, 1), after(1));
-            recent.update(count_of(problem, 1), after(30));
-            let mut expected = none;
-            expected[at] = true;
-            assert_eq!(included(&recent, after(60)), expected);
-            assert_eq!(included(&recent, after(61)), none);
-        }
-    }
 }

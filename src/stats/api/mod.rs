@@ -18,6 +18,7 @@ pub mod config; // serves /api/v1/config
 pub mod connections; // serves /api/v1/connections
 pub mod events; // serves /api/v1/events
 pub mod explain; // serves /api/v1/explain
+mod failing; // decides which groups are shown as Failing
 pub mod failures; // serves /api/v1/failures
 pub mod groups; // serves /api/v1/groups
 pub mod handover; // passes the counters to the new process in an upgrade
@@ -30,6 +31,7 @@ pub mod peers; // serves /api/v1/peers
 pub mod process; // the field `process` of /api/v1/: memory, descriptors, CPU time
 pub mod raft; // serves /api/v1/raft
 pub(crate) mod ready; // serves /api/v1/ready
+mod recent_problems; // notices the counters of problems that have just grown
 pub mod services; // serves /api/v1/services
 pub mod stick_table; // serves /api/v1/stick_table
 pub(crate) mod virtual_ips; // finds the nodes that hold each virtual IP
@@ -52,10 +54,10 @@ use crate::util::clock::Clock;
 use crate::util::event_log::{EventLog, Timestamp};
 use crate::{cluster, proxy};
 use groups::LastStickExpiries;
-use health::RecentProblems;
 use milestones::Milestones;
 use overview::Reloads;
 use ready::Readiness;
+use recent_problems::RecentProblems;
 
 /// Handles to the parts of the process from which the statistics are read.
 pub struct Sources {

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::Statistics;
-use super::health::is_failing;
+use super::failing::is_failing;
 use crate::groups::Status;
 use crate::net::address::Port;
 use crate::stats::request::Request;

@@ -7,7 +7,7 @@ use crate::config::Balance;
 use crate::groups::{Group, Status};
 use crate::net::address::Port;
 use crate::proxy::End;
-use crate::stats::api::health::shown_status;
+use crate::stats::api::failing::shown_status;
 use crate::stick_table::StickTable;
 use crate::stick_table::listing::EntryView;
 use crate::stick_table::replicated::node::differing_files::Obstacle;
