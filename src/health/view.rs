@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tcpffee_raft::ids::NodeId;
 
-use crate::config::{FallAction, GroupId, HealthCheck, TargetAddr};
+use crate::config::{FallAction, GroupId, HealthCheck, Protocol, TargetAddr};
 use crate::groups::Group;
 use crate::util::clock::{Clock, Millis};
 
@@ -188,6 +188,23 @@ impl HealthView {
     /// those that still need passes for `rise`.
     pub(crate) fn awaited_checks(&self, group: &Group, since: Millis) -> AwaitedChecks {
         self.checks.read().awaited(group, since)
+    }
+
+    /// Returns the target and the error of a check of the group whose latest run has failed, and
+    /// that `is_wanted` accepts. Failures without effect on the group's status count too.
+    pub(crate) fn find_failed_run(
+        &self,
+        group: GroupId,
+        is_wanted: impl Fn(Protocol, &TargetAddr, &str) -> bool,
+    ) -> Option<(TargetAddr, String)> {
+        let checks = self.checks.read();
+        let mut targets = checks.checks_of(group).iter().flat_map(|it| &it.targets);
+        targets.find_map(|it| {
+            let has_failed = it.history.recent.back()?.result == CheckResult::Failed;
+            let error = it.history.last_error.as_deref()?;
+            (has_failed && is_wanted(it.probe.protocol, &it.target, error))
+                .then(|| (it.target.clone(), error.to_owned()))
+        })
     }
 
     /// Returns whether a failing check has found that the group's server accepts no connections.

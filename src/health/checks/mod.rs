@@ -579,6 +579,9 @@ impl CheckedTarget {
         if (!is_udp || expects)
             && let Some(target) = group.target_at(self.probe.protocol, &self.target)
         {
+            if passed && check.command().is_none() {
+                target.note_passed_check(self.passed_at);
+            }
             if passed && needs_answer {
                 target.misses.clear();
             }

@@ -218,6 +218,8 @@ fn check() -> Check {
         group: 1,
         id: "00000000000000ab".to_owned(),
         kind: CheckKind::Http,
+        title: "HTTP GET /health".to_owned(),
+        port: None,
         path: Some("/health".to_owned()),
         steps: Vec::new(),
         tls: None,
