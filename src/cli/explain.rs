@@ -52,6 +52,13 @@ fn text(explanation: &Explanation) -> String {
             lines.push(String::new());
         }
     }
+    for open in &explanation.connections_of_removed_services {
+        let service = open.service.as_deref().unwrap_or("at the top level");
+        lines.push(format!(
+            "open in the removed service {service}: {}",
+            connection(open)
+        ));
+    }
     lines.extend(explanation.notes.iter().map(|it| format!("note: {it}")));
     let lines = Vec::from_iter(lines.iter().map(|it| escaped(it)));
     lines.join("\n").trim_end().to_owned()

@@ -4,6 +4,9 @@
 //! A failed connect counts at once; `misses` decides when hang-ups and silence count. New clients then
 //! avoid the target for a pause. Then one new client tries the target, which starts the next pause.
 //! The first success ends the avoidance. Each node of a cluster uses only its own observations.
+//!
+//! A failed connect is no longer *shown* to operators once a health check has reached the target. New
+//! clients avoid the target all the same.
 
 use std::sync::atomic::{AtomicI32, AtomicU64, Ordering};
 use std::time::Duration;
@@ -26,7 +29,7 @@ const PAUSE_AFTER_REFUSAL: Duration = Duration::from_secs(1);
 /// another try may cost a client the whole `connect_timeout`.
 pub(super) const PAUSE_AFTER_SILENCE: Duration = Duration::from_secs(10);
 /// How long a failure that no client meets again is a warning.
-pub(crate) const FAILURE_LASTS: Duration = Duration::from_secs(60);
+pub(super) const FAILURE_LASTS: Duration = Duration::from_secs(60);
 /// How long a client of a sticky service prefers other groups after a server has hung up on it.
 const OWN_HANG_UP_LASTS: Duration = Duration::from_mins(10);
 
@@ -62,6 +65,11 @@ impl Failure {
         is_silence(self.error)
     }
 
+    /// Returns whether the connect has failed within the last minute.
+    pub fn is_recent(self, now: Millis) -> bool {
+        is_recent(Some(self.at), now)
+    }
+
     /// Returns whether the pause is over, so that a new client may try the target again.
     pub fn is_due(self, now: Millis) -> bool {
         let pause = if self.is_silence() {
@@ -95,6 +103,8 @@ pub(super) struct LastFailure {
     /// When a connect last failed. Unlike `at_ms`, this time is kept after a successful connect.
     failed: LastTime,
     recovered: LastTime,
+    /// When the latest run began in which a health check has reached the target, and passed.
+    passed_check: LastTime,
     /// When this host last had no local port left towards the target.
     lacked_port: LastTime,
     /// Until when a check's answer from a UDP target outweighs silence towards clients, in [`Millis`].
@@ -105,6 +115,12 @@ impl TargetState {
     /// Makes new clients prefer other groups for a moment, because no local port is left.
     pub(crate) fn note_no_local_port(&self, now: Millis) {
         self.failure.lacked_port.note(now);
+    }
+
+    /// Records that a health check has reached exactly this target and has passed, in a run that
+    /// `began` at that time.
+    pub(crate) fn note_passed_check(&self, began: Millis) {
+        self.failure.passed_check.note(began);
     }
 
     fn answers_check(&self, now: Millis) -> bool {
@@ -189,7 +205,7 @@ impl Groups {
             .of_service(group.service)
             .filter(|it| it.id != group.id)
             .filter(|it| !it.settings.is_reserved() || group.settings.is_reserved());
-        let works = |it: &Group| it.status() == Status::Up && !it.fails_clients(now);
+        let works = |it: &Group| it.status() == Status::Up && !it.shows_failed_clients(now);
         if group.counters.sticks() <= new_sticks || !others.any(works) {
             return String::new();
         }
@@ -321,11 +337,12 @@ impl Group {
     /// Returns whether any target has recently failed clients, by a failed connect, silence or a burst
     /// of hang-ups.
     pub(crate) fn fails_clients(&self, now: Millis) -> bool {
+        self.has_burst(now) || self.failed_targets().any(|(.., it)| it.is_recent(now))
+    }
+
+    fn has_burst(&self, now: Millis) -> bool {
         self.hanging_up(now)
             .any(|(_, it)| it.state.misses.has_burst())
-            || self
-                .failed_targets()
-                .any(|(.., it)| is_recent(Some(it.at), now))
     }
 
     /// Returns why a new client of `port` should prefer other groups, or `None` if it should not. `key`
@@ -390,5 +407,112 @@ impl Group {
             .service
             .single_ports_of(protocol)
             .contains(&port.number())
+    }
+}
+
+/// Selects the failures that operators are shown. Nothing that moves a client may use these functions.
+impl Group {
+    /// Returns [`Group::failure_at`], unless a health check has reached the server since.
+    pub(crate) fn shown_failure_at(&self, port: Port) -> Option<Failure> {
+        let own = self.targets.used(port);
+        if let Some(target) = own
+            && let Some(failure) = target.state.failure.get()
+        {
+            return (!self.is_outdated(failure, target)).then_some(failure);
+        }
+        // The failure is that of the port ranges, which ends as soon as the host responds on any port.
+        let mut targets = self.targets.all_used();
+        self.failure_at(port)
+            .filter(|&failure| !targets.any(|(_, it)| self.is_outdated(failure, it)))
+    }
+
+    /// Returns the [`Group::failed_targets`] of the last minute that no health check has reached since.
+    pub(crate) fn shown_failed_targets(
+        &self,
+        now: Millis,
+    ) -> impl Iterator<Item = (Port, &Target, Failure)> {
+        self.failed_targets().filter(move |&(_, target, failure)| {
+            failure.is_recent(now) && !self.is_outdated(failure, target)
+        })
+    }
+
+    /// Works like [`Group::fails_clients`], but leaves out the targets that a health check has
+    /// reached since their failed connect.
+    pub(crate) fn shows_failed_clients(&self, now: Millis) -> bool {
+        self.has_burst(now) || self.shown_failed_targets(now).next().is_some()
+    }
+
+    /// Returns whether a health check of `target` has passed since the failure. With `transparent`,
+    /// that proves nothing, because clients connect from their own addresses and checks do not.
+    fn is_outdated(&self, failure: Failure, target: &Target) -> bool {
+        !self.settings.transparent && target.state.failure.passed_check.get() > Some(failure.at)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::config::valid;
+    use crate::groups::{GroupRegistry, SharedStatus};
+    use crate::proxy::generation::Generation;
+
+    const PORT: Port = Port::Tcp(21);
+    const FAILED: Millis = Millis(5_000);
+    const NOW: Millis = Millis(5_500);
+
+    fn with_failure(keys: &str, port: Port, error: Errno, test: impl FnOnce(&Group)) {
+        let text = format!(
+            "ports = [21, 22, '100-199']\nexpiration = 9\n[groups.0]\nportmap = '10.0.0.1'\n{keys}"
+        );
+        let (registry, up) = (GroupRegistry::new(1), |_| Arc::new(SharedStatus::up()));
+        let generation = Generation::new(1, valid(&text), &registry, &up, &|_| Vec::new());
+        let group = generation.groups.iter().next().unwrap();
+        group.note_failure(port, error, FAILED, FAILED);
+        test(group);
+    }
+
+    fn pass(group: &Group, port: Port, began: u64) {
+        let target = group.targets.get(port).unwrap();
+        target.state.note_passed_check(Millis(began));
+    }
+
+    fn shown(group: &Group) -> [bool; 2] {
+        let at_port = group.shown_failure_at(PORT).is_some();
+        [at_port, group.shows_failed_clients(NOW)]
+    }
+
+    #[test]
+    fn only_a_later_check_of_the_same_port_hides_a_failure_and_routing_still_sees_it() {
+        with_failure("", PORT, Errno::CONNREFUSED, |group| {
+            pass(group, PORT, 4_999);
+            pass(group, Port::Tcp(22), 5_100);
+            assert_eq!(shown(group), [true; 2]);
+            pass(group, PORT, 5_100);
+            assert_eq!(shown(group), [false; 2]);
+            assert_eq!(group.doubt(PORT, || 0, NOW), Some(Doubt::Failed));
+            assert!(group.fails_clients(NOW));
+            group.note_failure(PORT, Errno::CONNREFUSED, NOW, NOW);
+            assert_eq!(shown(group), [true; 2]);
+        });
+    }
+
+    #[test]
+    fn a_check_hides_no_failure_of_a_transparent_group() {
+        with_failure("transparent = true", PORT, Errno::TIMEDOUT, |group| {
+            pass(group, PORT, 5_100);
+            assert_eq!(shown(group), [true; 2]);
+        });
+    }
+
+    #[test]
+    fn a_check_of_any_port_hides_the_silence_of_a_range_on_its_other_ports() {
+        with_failure("", Port::Tcp(150), Errno::TIMEDOUT, |group| {
+            let shown = || [150, 151].map(|it| group.shown_failure_at(Port::Tcp(it)).is_some());
+            assert_eq!(shown(), [true; 2]);
+            pass(group, PORT, 5_100);
+            assert_eq!(shown(), [true, false]);
+        });
     }
 }

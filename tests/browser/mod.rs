@@ -7,6 +7,7 @@ pub mod chromium; // drives the browser
 mod cluster; // hung and lost nodes
 mod details; // time covered, failing checks, focus
 mod drained; // when a server may be switched off
+mod recovery; // servers and ports that fail, and work again
 
 use std::io::Write;
 use std::net::{SocketAddr, TcpStream};
@@ -360,7 +361,10 @@ fn a_failing_check_is_shown_with_its_target_and_last_results() {
     ward.wait_asked(3);
     open_dashboard(&mut browser, &fleet);
     let check = "[data-group=\"0\"] .check";
-    browser.wait_text(&format!("{check} h4"), "HTTP /health every 1 s");
+    browser.wait_text(
+        &format!("{check} h4"),
+        &format!("HTTP GET /health on port {} every 1 s", health::HEALTH_PORT),
+    );
     browser.wait_text(
         &format!("{check} .place"),
         &format!("{}", fleet.block.backend(0)),

@@ -341,7 +341,6 @@ fn a_wrong_question_is_told_what_is_wrong() {
     let scene = start(&[A]);
     for (question, part) in [
         ("192.0.2.777", "is no IP address"),
-        ("192.0.2.0/24", "is a network"),
         ("192.0.2.7 --port udp/5280", "the ports are 5280"),
         ("192.0.2.7 --port http", "expected a port"),
         ("192.0.2.7 --service mail", "no named services"),
@@ -404,4 +403,84 @@ fn a_client_at_a_server_that_fails_its_check_and_accepts_is_told_the_remedies() 
             "fall_action = \"Disabled\"",
         ],
     );
+}
+
+#[test]
+fn a_backup_and_an_exemption_from_the_limits_are_named() {
+    let scene = start(&[
+        AB,
+        "groups.b.backup = true",
+        "max_connections_per_client = 9",
+        "unlimited_clients = '127.0.0.0/8'",
+    ]);
+    let text = explains_key(&scene, "192.0.2.7", &["would get group a"]);
+    assert!(
+        !text.contains("unlimited") && !text.contains("gets a backup"),
+        "{text}"
+    );
+    assert_eq!(scene.ask(0, 5280), "a");
+    let text = explains(&scene, 0, &["unlimited_clients has this address"]);
+    assert!(!text.contains("backup"), "{text}");
+    scene.command("drain a");
+    explains(&scene, 1, &["would get group b", "it gets a backup"]);
+    assert_eq!(scene.ask(1, 5280), "b");
+    scene.command("enable a");
+    explains(&scene, 1, &["that group is a backup; without failback"]);
+}
+
+#[test]
+fn a_network_is_told_which_list_keeps_it_out() {
+    let folder = tempfile::tempdir().unwrap();
+    let list = folder.path().join("denied");
+    std::fs::write(&list, "192.0.2.0/25\n").unwrap();
+    let scene = start(&[
+        A,
+        &format!("deny_file = '{}'", list.display()),
+        "services.iot = { ports = 5282, servers = '$b', key = ['address', 'mqtt-client-id'] }",
+    ]);
+    for (network, parts) in [
+        (
+            "192.0.2.0/26",
+            ["would be refused", "deny_file has 192.0.2.0/25"],
+        ),
+        (
+            "192.0.2.0/24",
+            ["may fail", "deny_file has parts of this network"],
+        ),
+        (
+            "192.0.2.128/25 --port 5280",
+            ["is a network", "neither allow nor deny"],
+        ),
+        ("192.0.2.128/25", ["with the key", "iot@192.0.2.128/25"]),
+    ] {
+        explains_key(&scene, network, &parts);
+    }
+}
+
+#[test]
+fn a_connection_to_a_removed_service_is_listed() {
+    let mut scene = start(&[A, "services.old = { ports = 5282, servers = '$b' }"]);
+    let (_, open) = scene.open(0, 5282, b"");
+    assert!(!explains(&scene, 0, &["5282/tcp"]).contains("removed"));
+    scene.reload(&format!("{TOP}{A}"));
+    let text = explains(&scene, 0, &["open in the removed service old", "5282/tcp"]);
+    assert!(!text.contains("firewall"), "{text}");
+    assert!(!explains(&scene, 1, &["firewall"]).contains("removed"));
+    scene.close(open);
+    assert!(!explains(&scene, 0, &[]).contains("removed"));
+}
+
+#[test]
+fn a_port_that_fails_a_check_without_effect_may_fail() {
+    let scene = Scene::start(
+        "expiration = 300\nports = [5280, 5297]\nservers = '$a'\n\
+         healthchecks = [{ interval = 0.2, fall_action = 'Up' }]",
+    );
+    explains(
+        &scene,
+        0,
+        &["may fail", "port 5297: group", ":5297: connection refused"],
+    );
+    let open_port = format!("{} --port 5280", scene.block.client(0));
+    explains_key(&scene, &open_port, &["would be served"]);
 }

@@ -1,5 +1,6 @@
 //! The JSON API of a running proxy.
 
+mod connections;
 mod document;
 mod groups;
 mod node;

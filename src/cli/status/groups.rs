@@ -4,7 +4,7 @@ use super::Rates;
 use crate::cli::output::{Table, cut, duration, escaped, left, right};
 use crate::config::GroupId;
 use crate::groups::Status;
-use crate::health::{CheckResult, CheckState};
+use crate::health::CheckState;
 use crate::stats::api::groups::{Draining, Group};
 use crate::stats::api::healthchecks::Check;
 use crate::stats::api::services::ServiceSummary;
@@ -152,18 +152,6 @@ pub(super) fn failing_warning(group: &Group, in_cluster: bool) -> String {
     )
 }
 
-/// Returns the error of a check that has just failed, unless the group's reason has that error.
-/// The reason dates from the moment when the check took the group out.
-fn latest_check_error(group: &Group) -> Option<String> {
-    let targets = group.healthchecks.iter().flat_map(|it| &it.targets);
-    let mut failed = targets.filter(|it| it.last_result == Some(CheckResult::Failed));
-    failed.find_map(|it| {
-        let error = it.last_error.as_deref()?;
-        (!group.reason.contains(error))
-            .then(|| escaped(&format!("latest check of {}: {error}", it.target)))
-    })
-}
-
 /// Returns whether `--filter` selects the group.
 pub(super) fn matches(group: &Group, filter: &str) -> bool {
     let filter = filter.to_lowercase();
@@ -175,6 +163,7 @@ pub(super) fn matches(group: &Group, filter: &str) -> bool {
     let mut texts = names.chain(group.targets.iter().map(|it| &it.target));
     group.status.to_string().eq_ignore_ascii_case(&filter)
         || (filter == "failing" && (group.failing || group.healthchecks.iter().any(is_failing)))
+        || (filter == "backup" && group.backup)
         || texts.any(|it| it.to_lowercase().contains(&filter))
 }
 
@@ -218,7 +207,7 @@ fn reason(group: &Group, in_cluster: bool) -> String {
     } else if group.failing {
         parts.push("its server has failed clients in the last minute".to_owned());
     }
-    parts.extend(latest_check_error(group));
+    parts.extend(group.latest_check_error.as_deref().map(escaped));
     if group.failing && !(group.drained && group.out_on_purpose) {
         // Show no drain progress, because the cause is a failed server, not an operator's
         // drain.

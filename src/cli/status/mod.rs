@@ -38,7 +38,7 @@ const CLEAR: &str = "\x1b[H\x1b[2J";
 #[command(about = None, long_about = None)]
 pub(crate) struct GroupFilter {
     /// Only groups whose service, name or target contains TEXT, or whose status is TEXT; `failing`
-    /// selects failing groups
+    /// and `backup` select such groups
     #[arg(long, value_name = "TEXT", value_hint = clap::ValueHint::Other)]
     filter: Option<String>,
     /// List all groups; by default, if there are more than 40, only those that need attention are

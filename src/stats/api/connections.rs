@@ -1,5 +1,7 @@
 //! Serves `/api/v1/connections`, which lists this node's open connections and UDP sessions.
 
+use std::net::{IpAddr, SocketAddr};
+
 use serde::{Deserialize, Serialize};
 #[cfg(test)]
 use utoipa::ToSchema;
@@ -7,6 +9,7 @@ use utoipa::ToSchema;
 use super::stick_table::parse_cursor;
 use super::{Statistics, seconds};
 use crate::config::{GroupId, canonical};
+use crate::groups::Machine;
 use crate::proxy::{OpenSession, Selection, View, WorkerBusy};
 use crate::stats::request::{Query, Request};
 use crate::stats::response::Response;
@@ -29,6 +32,10 @@ use crate::stick_table::{AddressFilter, Cursor};
             description = "Only connections of the group with this id or name"),
         ("ip" = Option<String>, Query,
             description = "Only connections from this address or network (`192.0.2.0/24`)"),
+        ("host" = Option<String>, Query,
+            description = "Only connections to the machine with this address, or with this name in the configuration"),
+        ("source" = Option<String>, Query,
+            description = "Only the connection that its server sees coming from this address and port (`10.0.0.1:33258`)"),
     ),
     responses((status = 200, description = "A page of connections", body = ConnectionPage), Refused, Busy)))]
 pub(in crate::stats) fn connections(request: &Request<'_>) -> Result<Response, Response> {
@@ -36,12 +43,19 @@ pub(in crate::stats) fn connections(request: &Request<'_>) -> Result<Response, R
     let (limit, after) = (query.limit()?, query.take("after", parse_cursor)?);
     let group = query.take("group", |it| request.statistics.group_id(it))?;
     let generation = statistics.sources.proxy.generation();
-    let selection = Selection {
+    let host = query.take("host", |it| Ok(machine(it)))?;
+    let mut selection = Selection {
         address: query.take("ip", AddressFilter::parse)?,
         groups: group.map(|id| vec![generation.groups.stick_id_for(GroupId(id))]),
+        source: query.take("source", parse_source)?,
         ..Selection::default()
     };
     query.finish()?;
+    let machine = host.map(|it| statistics.sources.proxy.select_machine(it));
+    selection.machine = machine.transpose().map_err(|why| {
+        let is_busy = why == WorkerBusy.to_string();
+        Response::problem(if is_busy { 503 } else { 400 }, why)
+    })?;
     // A removed group is known for as long as it has connections.
     if let Some(id) = group.filter(|_| after.is_none())
         && let Err(unknown) = generation.groups.find(&id.to_string())
@@ -61,6 +75,19 @@ pub(in crate::stats) fn connections(request: &Request<'_>) -> Result<Response, R
     Ok(Response::json(&page.map_err(|busy| {
         Response::problem(503, busy.to_string())
     })?))
+}
+
+/// Returns the machine that the parameter `host` names. Unlike the command, the API looks no name up,
+/// because a request must not wait for DNS.
+fn machine(host: &str) -> Machine {
+    let host = host.trim_matches(['[', ']']);
+    let address = host.parse().ok().map(|it: IpAddr| it.to_canonical());
+    Machine::new(host, address.as_slice())
+}
+
+fn parse_source(text: &str) -> Result<SocketAddr, String> {
+    let expected = "an address with a port, such as 10.0.0.1:33258 or [2001:db8::1]:33258";
+    text.parse().map(canonical).map_err(|_| expected.to_owned())
 }
 
 /// One page of this node's open connections and UDP sessions.

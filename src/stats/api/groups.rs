@@ -101,6 +101,9 @@ pub struct Group {
     pub status: Status,
     /// The reason for the group's status; empty if the group is Up.
     pub reason: String,
+    /// The error of a health check whose latest run has failed; null if there is none, or `reason` has
+    /// that error. `reason` keeps the error that took the group out.
+    pub latest_check_error: Option<String>,
     /// The group's share of the clients, relative to the other groups.
     pub weight: u32,
     /// Seconds until `slow_start` ends and the group gets its full share of new clients; null if
@@ -155,8 +158,8 @@ pub struct Group {
     /// The name by which messages refer to the group, such as `mail/192.0.2.20` or `1 (birch)`.
     pub label: String,
     /// Whether the group's server is failing. Either health checks have taken the group out of
-    /// service, or a connect to one of its targets has failed in the last minute with no success
-    /// since.
+    /// service, or a connect to one of its targets has failed in the last minute, and neither a
+    /// connect nor a health check has succeeded at that target since.
     pub failing: bool,
     /// Seconds until `slow_start` ends, rounded up, for the metrics. 0 if the group is not in slow
     /// start, and `None` if `slow_start` is not set.
@@ -357,6 +360,7 @@ impl Statistics {
         let ended = ended.filter(|&(_, count)| count > 0);
         Group {
             reason: group.reason(),
+            latest_check_error: self.sources.latest_check_error(group),
             targets: targets(group),
             targets_left_out: group.targets.count().saturating_sub(MAX_TARGETS) as u64,
             ended: ended.map(|(end, count)| (end.to_string(), count)).collect(),
@@ -380,6 +384,7 @@ impl Statistics {
             name: group.settings.name.clone(),
             status,
             reason: String::new(),
+            latest_check_error: None,
             weight: group.share(),
             slow_start_seconds_left: slow_start_left
                 .filter(|_| status == Status::Up)

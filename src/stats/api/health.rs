@@ -9,9 +9,9 @@ use utoipa::ToSchema;
 
 use super::raft::Raft;
 use super::virtual_ips::{UNHELD_ADVICE, keepalived_warning};
-use super::{Statistics, cluster_health};
+use super::{Sources, Statistics, cluster_health};
 use crate::config;
-use crate::groups::{FAILURE_LASTS, Group, Status};
+use crate::groups::{Group, Status};
 use crate::health::IgnoredPorts;
 use crate::logging::Program;
 use crate::proxy::generation::Generation;
@@ -175,7 +175,7 @@ impl Statistics {
     fn warnings(&self, generation: &Generation, raft: &Raft) -> Vec<Warning> {
         let failed = failed_targets(generation, self.sources.clock.now()).into_iter();
         let others = self.other_warnings(generation, raft).into_iter();
-        groups_not_up(generation)
+        groups_not_up(&self.sources, generation)
             .chain(failed.map(|text| (text, Topic::Groups)))
             .chain(others.map(|text| (text, Topic::Other)))
             .map(|(text, topic)| Warning {
@@ -290,12 +290,16 @@ fn unserved_ports(generation: &Generation) -> Option<String> {
     ))
 }
 
-fn groups_not_up(generation: &Generation) -> impl Iterator<Item = (String, Topic)> {
+fn groups_not_up(
+    sources: &Sources,
+    generation: &Generation,
+) -> impl Iterator<Item = (String, Topic)> {
     let groups = generation.groups.iter();
     let with_status = groups.map(|group| (group, group.status()));
     let not_up = Vec::from_iter(with_status.filter(|&(_, status)| status != Status::Up));
     let line = |&(group, status): &(&Group, _)| {
-        format!("{} is {status}: {}", group.title(), group.reason())
+        let text = format!("{} is {status}: {}", group.title(), group.reason());
+        sources.with_latest_error(group, text)
     };
     let lines = limited(&not_up, line, "groups are not Up");
     let listed = not_up.into_iter().take(MAX_LINES);
@@ -304,12 +308,11 @@ fn groups_not_up(generation: &Generation) -> impl Iterator<Item = (String, Topic
 }
 
 /// Returns a warning for each group with a target that has recently refused a connect or let it
-/// time out, and has accepted no connection since. Another warning names a target that hangs up.
+/// time out, and has accepted no client and passed no check since. Another warning names a target
+/// that hangs up.
 fn failed_targets(generation: &Generation, now: Millis) -> Vec<String> {
     let line = |group: &Group| {
-        let mut recent = group
-            .failed_targets()
-            .filter(|(.., it)| now.since(it.at) < FAILURE_LASTS);
+        let mut recent = group.shown_failed_targets(now);
         let (port, target, failure) = recent.next()?;
         let (title, target) = (group.title(), &target.configured);
         let what = if failure.is_silence() {

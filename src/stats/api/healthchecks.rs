@@ -53,6 +53,11 @@ pub struct Check {
     pub id: String,
     /// The kind of check, such as `tcp` or `http`.
     pub kind: CheckKind,
+    /// The name by which messages refer to the check.
+    #[cfg_attr(test, schema(example = "HTTP GET /health"))]
+    pub title: String,
+    /// The port that is checked instead of the targets' own ports (`port`); null if there is none.
+    pub port: Option<u16>,
     /// The path that an HTTP check requests; null for other kinds of check.
     #[cfg_attr(test, schema(example = "/health"))]
     pub path: Option<String>,
@@ -237,6 +242,8 @@ impl From<CheckView> for Check {
                 KindOfCheck::Http(_) => CheckKind::Http,
                 KindOfCheck::Command(_) => CheckKind::Command,
             },
+            title: definition.title(),
+            port: definition.port,
             path: http.map(|http| http.shown_target()),
             steps: definition.steps.iter().map(ToString::to_string).collect(),
             tls: tls.is_on.then(|| CheckTls {

@@ -8,7 +8,7 @@ pub(super) fn is_predicted(end: End) -> bool {
     use End::*;
     matches!(
         end,
-        Denied | NoTarget | NoQuorum | NodeRejected | ConnectFailed | ConnectTimeout
+        Denied | NoTarget | NoQuorum | NodeRejected | ConnectFailed | ConnectTimeout | UdpRefused
     )
 }
 

@@ -5,6 +5,7 @@ mod advice; // suggests a remedy for each kind of failed connection
 mod forecast; // predicts what would happen to a new connection
 pub mod history; // lists the groups that the client has left
 mod keys; // finds the client's keys and sticks
+mod lists; // tells what allow, deny and unlimited_clients mean for a network or an address
 mod question; // parses which client, services and ports the request is about
 mod routing; // predicts the group of an admitted client
 #[cfg(test)]
@@ -51,7 +52,7 @@ const RECENT: Duration = Duration::from_secs(60);
 #[cfg_attr(test, utoipa::path(get, path = "/api/v1/explain", tag = "stick table",
     params(
         ("client" = String, Query, example = "192.0.2.77",
-            description = "An address, a key as in `Stick.key`, or the part of the first message alone"),
+            description = "An address, a key as in `Stick.key`, the part of the first message alone, or a network"),
         ("port" = Option<String>, Query, description = "Only this listened port: `5280`, `udp/53`"),
         ("service" = Option<String>, Query, description = "Only this named service"),
     ),
@@ -80,10 +81,16 @@ pub struct Explanation {
     pub client: String,
     /// Whether `client` looks like a mistyped IP address, and was taken as a key.
     pub resembles_address: bool,
+    /// Whether `client` was taken as a network. `services` then has only the services whose `allow` or
+    /// `deny` keeps some of the network out.
+    pub is_network: bool,
     /// Notes on what this explanation does not cover.
     pub notes: Vec<String>,
     /// The explanation for each service. Services that the client has used come first.
     pub services: Vec<ServiceExplanation>,
+    /// The client's connections on this node that are still open in services that a reload has removed
+    /// or renamed, at most 10.
+    pub connections_of_removed_services: Vec<Connection>,
 }
 
 /// The explanation for one client in one service.
@@ -146,6 +153,12 @@ impl Statistics {
     ) -> Result<Explanation, String> {
         let (proxy, generation) = (&self.sources.proxy, self.sources.proxy.generation());
         let question = Question::parse(query, &generation, self.sources.key_type)?;
+        if let Some(network) = question.network {
+            return Ok(Explanation {
+                client: query.client.clone(),
+                ..lists::explain_network(&question, network)
+            });
+        }
         let mut notes = Vec::new();
         let open = proxy.sessions(&question.selection(), Cursor::START, MAX_SESSIONS);
         if !matches!(open, Ok((_, None))) {
@@ -153,7 +166,15 @@ impl Statistics {
                 "not all open connections were counted; see `tcpffee connections`".to_owned(),
             );
         }
-        let open = open.unwrap_or_default().0;
+        let mut open = open.unwrap_or_default().0;
+        open.retain(|it| question.has_port(it.port));
+        let of_removed = self.take_of_removed_services(&generation, &mut open);
+        if !of_removed.is_empty() {
+            notes.push(format!(
+                "it still has {} to a service that is no longer configured",
+                counted(of_removed.len() as u64, "open connection")
+            ));
+        }
         let failed = proxy.failed_sessions().find(|it| question.is_about(it));
         let explain =
             |service: &&Service| self.explain_in(&generation, service, &question, &open, &failed);
@@ -170,6 +191,9 @@ impl Statistics {
             let text = quoted(query.client.trim());
             notes.push(format!("{text} is no IP address, so it was taken as a key"));
         } else if question.services.iter().all(leaves_a_stick)
+            && open.is_empty()
+            && of_removed.is_empty()
+            && failed.is_empty()
             && services
                 .iter()
                 .all(|it| it.is_unused() && it.outcome == Outcome::Served)
@@ -187,9 +211,29 @@ impl Statistics {
         Ok(Explanation {
             client: query.client.clone(),
             resembles_address,
+            is_network: false,
             notes,
             services,
+            connections_of_removed_services: of_removed.into_iter().take(MAX_LISTED).collect(),
         })
+    }
+
+    /// Takes the sessions out of `open` whose service is no longer configured.
+    fn take_of_removed_services(
+        &self,
+        generation: &Generation,
+        open: &mut Vec<OpenSession>,
+    ) -> Vec<Connection> {
+        let is_configured = |name: &Option<String>| {
+            let mut services = generation.config.services.iter();
+            services.any(|it| it.name == *name && it.has_ports())
+        };
+        let shown = |it| connections::shown(it, &self.sources.proxy);
+        // After an upgrade, a session of a removed service has the service's name only in its group.
+        let is_removed = |it: &mut OpenSession| {
+            !is_configured(&it.service) || !is_configured(&shown(it.clone()).service)
+        };
+        open.extract_if(.., is_removed).map(shown).collect()
     }
 
     fn explain_in(
@@ -201,10 +245,7 @@ impl Statistics {
         failed: &[FailedSession],
     ) -> ServiceExplanation {
         let (config, groups) = (&service.config, &generation.groups);
-        let open = Vec::from_iter(
-            open.iter()
-                .filter(|it| it.service == config.name && question.has_port(it.port)),
-        );
+        let open = Vec::from_iter(open.iter().filter(|it| it.service == config.name));
         let failed = Vec::from_iter(
             failed
                 .iter()
@@ -225,6 +266,7 @@ impl Statistics {
                 .chain(open.iter().map(|it| &it.key)),
         );
         let mut forecast = forecaster.forecast(&keys, &ports);
+        forecaster.note_exemption(&mut forecast);
         warn_of_hanging_server(&mut forecast, &open);
         for (ip, line) in self.watch_virtual_ips() {
             if config

@@ -2,7 +2,8 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use crate::config::{self, KeyType, MAX_SLICE_END, Protocol, ServiceSettings, no_such_service};
+use super::lists::obstacle;
+use crate::config::{self, IpNetwork, KeyType, MAX_SLICE_END, Protocol, ServiceSettings, no_such_service};
 use crate::control::command::ExplainQuery;
 use crate::net::address::Port;
 use crate::proxy::generation::Generation;
@@ -16,7 +17,11 @@ pub(super) struct Question<'g> {
     /// The part of the client's key that comes from its first message, as the operator has typed
     /// it.
     pub message: Option<Vec<u8>>,
+    /// The network, if the operator asks for one instead of a client.
+    pub network: Option<IpNetwork>,
     pub services: Vec<&'g Service>,
+    /// Whether the operator has named a service, by itself or in a key.
+    has_named_service: bool,
     /// The ports to explain. An empty list means all ports.
     ports: Vec<Port>,
 }
@@ -43,7 +48,9 @@ impl<'g> Question<'g> {
         let mut question = Question {
             address: None,
             message: Some(text.into()),
+            network: None,
             services: all.filter(|it| it.config.has_ports()).collect(),
+            has_named_service: false,
             ports: query
                 .port
                 .as_deref()
@@ -81,6 +88,7 @@ impl<'g> Question<'g> {
             .into_iter()
             .chain(parts.and_then(|it| it.service))
         {
+            question.has_named_service = true;
             question.keep(
                 |it| it.name.as_deref() == Some(name),
                 || {
@@ -110,28 +118,30 @@ impl<'g> Question<'g> {
                 || format!("port {port} is not listened on; the ports are {listened}"),
             )?;
         }
-        let is_network = text.contains('/') && config::network(text).is_ok();
+        let network = config::network(text).ok().filter(|_| text.contains('/'));
         let (has_address, has_message) = (question.address.is_some(), question.message.is_some());
         let fits = |service: &ServiceSettings| {
             let rule = service.client_key(key_type);
             if has_message {
-                rule.message.is_some() && (rule.has_address || !is_network)
+                rule.message.is_some() && (rule.has_address || network.is_none())
             } else {
                 has_address || rule.is_everybody()
             }
         };
-        question.keep(fits, || {
-            if is_network {
-                format!(
-                    "{text} is a network; ask for one address, or see `tcpffee sticks --ip {text}`"
-                )
-            } else {
+        // A network also has the form of a key of an address and a message. Take it as such a key only
+        // if no list keeps the network out.
+        let services = || question.services.iter().map(|it| &it.config);
+        question.network = network.filter(|&network| {
+            !services().any(|it| fits(it)) || services().any(|it| obstacle(it, network).is_some())
+        });
+        if question.network.is_none() {
+            question.keep(fits, || {
                 format!(
                     "{} is no IP address, and no key of a service here",
                     quoted(text)
                 )
-            }
-        })?;
+            })?;
+        }
         Ok(question)
     }
 
@@ -162,11 +172,15 @@ impl<'g> Question<'g> {
             && self.message.as_deref().is_none_or(has_message)
     }
 
+    /// Selects the client's open sessions. Those of removed services are included, unless the operator
+    /// has named a service.
     pub fn selection(&self) -> Selection {
+        let is_everybody = self.address.is_none() && self.message.is_none();
+        let services = self.services.iter().map(|it| it.config.id);
         Selection {
             address: self.address.map(AddressFilter::One),
             message: self.message.clone(),
-            services: Some(self.services.iter().map(|it| it.config.id).collect()),
+            services: (self.has_named_service || is_everybody).then(|| services.collect()),
             ..Selection::default()
         }
     }
@@ -191,25 +205,35 @@ fn ports(text: &str) -> Result<Vec<Port>, String> {
 }
 
 /// Returns whether `text` may be a mistyped IP address or network, such as `192.0.2.256`,
-/// `192,0,2,1`, `192.0.2/24` or `2001:db8:::1`. With enough separators, one character may be wrong.
+/// `192,0,2,1`, `192.0.2/24`, `192.0.*.*`, `2001:db8:1` or `2001:db8:::1`. With enough separators, one
+/// character may be wrong.
 pub(super) fn resembles_address(text: &str) -> bool {
     let count = |is_wanted: &dyn Fn(char) -> bool| text.chars().filter(|&it| is_wanted(it)).count();
-    let wrong = |radix| count(&|it| !it.is_digit(radix) && !".,:/[] ".contains(it));
+    let has_number_first = text.starts_with(|it: char| it.is_ascii_digit());
+    let is_wildcard = |it| it == '*' || (has_number_first && "xX?".contains(it));
+    let wrong =
+        |radix| count(&|it| !it.is_digit(radix) && !".,:/[] ".contains(it) && !is_wildcard(it));
     let (dots, colons) = (count(&|it| ".,".contains(it)), count(&|it| it == ':'));
     let resembles_ipv4 = matches!((dots, wrong(10)), (1.., 0) | (2.., 1));
+    // The IPv6 addresses in use begin with four digits, of which the first is 2, 3 or f.
+    let first = text.trim_start_matches('[').split_once(':');
+    let begins_like_ipv6 =
+        first.is_some_and(|(it, _)| it.len() == 4 && it.starts_with(['2', '3', 'f', 'F']));
     // A MAC address, which is a plausible key, has five colons.
-    resembles_ipv4 || ((text.contains("::") || colons > 5) && wrong(16) <= 1)
+    let is_long = text.contains("::") || colons > 5;
+    resembles_ipv4 || (is_long && wrong(16) <= 1) || (begins_like_ipv6 && wrong(16) == 0)
 }
 
 #[test]
 fn typos_resemble_an_address_and_usual_keys_do_not() {
     let ipv4 = "127.0.0.256 127.0.9/24 127,0,9,1 127.0.9.l l27.0.9.1 127.0.9.1:99999 127.0.9-1";
     let ipv6 = "2001:db8:::1 2001:db8::g 2001:db8::/129 [2001:db8::1 2001:db8:0:0:0:0:1";
-    for typo in ipv4.split(' ').chain(ipv6.split(' ')) {
+    let partial = "127.0.*.* 10.* 10.x.x.x *.*.9.1 2001:db8:1 2001:db8 fe80:1 2001:db8:*:*";
+    for typo in [ipv4, ipv6, partial].join(" ").split(' ') {
         assert!(resembles_address(typo), "{typo}");
     }
     for key in
-        "meter-17 4711 a.1 www.example.org 02:00:00:00:00:01 std::net bob@10.0.0.1".split(' ')
+        "meter-17 4711 a.1 www.example.org 02:00:00:00:00:01 std::net bob@10.0.0.1 x.x lamp* face:book 2024:room7 12:30".split(' ')
     {
         assert!(!resembles_address(key), "{key}");
     }

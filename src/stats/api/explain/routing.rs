@@ -3,7 +3,7 @@
 use super::Outcome;
 use super::forecast::{Forecast, Forecaster};
 use crate::cluster::ClusterView;
-use crate::config::Balance;
+use crate::config::{Balance, TargetAddr};
 use crate::groups::{Group, Status};
 use crate::net::address::Port;
 use crate::proxy::End;
@@ -104,6 +104,13 @@ impl Forecaster<'_> {
     fn stay(&self, forecast: &mut Forecast, stick: &EntryView, group: &Group, port: Port) {
         let (groups, key) = (&self.generation.groups, stick.key.as_ref());
         forecast.note(format!("its stick has {}", self.with_status(group)));
+        if group.is_backup() {
+            forecast.note(if self.service.config.failback {
+                "that group is a backup"
+            } else {
+                "that group is a backup; without failback, the client stays even if a main group is Up"
+            });
+        }
         if !group.serves(port) {
             let why = format!("that group {}", group.why_unserved(port));
             return forecast.warn(Outcome::Refused, End::NoTarget, why);
@@ -120,14 +127,14 @@ impl Forecaster<'_> {
             forecast.advise(
                 "look for a limit or an access rule for this node's address on that server",
             );
-        } else if !group.state().fails_checks && group.health.failed_checks().is_some() {
-            warn_of_failed_check(forecast, group);
+        } else if !group.state().fails_checks {
+            self.warn_of_failed_check(forecast, group, port);
         }
         let is_drained = group.is_out_on_purpose_anywhere();
         let is_out_by_checks = group.state().fails_checks && !is_drained;
         let fails_but_accepts = is_out_by_checks
             && group.health.failed_checks().is_some()
-            && group.failure_at(port).is_none()
+            && group.shown_failure_at(port).is_none()
             && !self.sources.health.finds_dead(group.id);
         if is_out_by_checks && stick.connections == 0 && !fails_but_accepts {
             forecast.note("if that server does not take the connection, the client moves");
@@ -155,7 +162,15 @@ impl Forecaster<'_> {
         );
         let now = self.sources.clock.now();
         let others = candidates_for(groups, port, key, &[group.stick_id], now);
-        if others.iter().any(|it| !it.fails_clients(now)) {
+        let works =
+            |it: &&Group| !it.shows_failed_clients(now) && self.failed_check_at(it, port).is_none();
+        // An old failed connect alone is no reason to take a server out, as it may have recovered.
+        let still_fails = group.state().fails_checks
+            || self.has_failed_check(group, port)
+            || group
+                .shown_failure_at(port)
+                .is_some_and(|it| it.is_recent(now));
+        if still_fails && others.iter().any(works) {
             forecast.advise(format!(
                 "to move the group's clients: `tcpffee disable {}`",
                 shell_word(&group.settings.handle())
@@ -226,18 +241,20 @@ impl Forecaster<'_> {
             )),
         }
         if let Some(first) = possible.first() {
+            if first.is_backup() {
+                forecast.note("it gets a backup, since no main group can take it");
+            }
             self.take_slot(forecast, first);
         }
-        if possible
-            .iter()
-            .all(|it| it.health.failed_checks().is_some())
-        {
+        if possible.iter().all(|it| self.has_failed_check(it, port)) {
             for group in possible.iter().take(MAX_GROUPS) {
-                warn_of_failed_check(forecast, group);
+                self.warn_of_failed_check(forecast, group, port);
             }
         }
         let tried = Vec::from_iter(possible.iter().map(|it| it.stick_id));
-        let have_failed = possible.iter().all(|it| it.failure_at(port).is_some());
+        let have_failed = possible
+            .iter()
+            .all(|it| it.shown_failure_at(port).is_some());
         let mut spares = candidates_for(groups, port, key, &tried, now).into_iter();
         let has_room = |it: &&Group| it.counters.slots.has_room();
         if matches!(possible[..], [only] if !has_room(&only)) {
@@ -245,7 +262,10 @@ impl Forecaster<'_> {
                 forecast.note(format!("from the queue it may move to {}", spare.title()));
             }
         }
-        if let Some(spare) = spares.find(|it| have_failed && it.failure_at(port).is_none()) {
+        let works = |it: &&Group| {
+            it.shown_failure_at(port).is_none() && self.failed_check_at(it, port).is_none()
+        };
+        if have_failed && let Some(spare) = spares.find(works) {
             forecast.note(format!(
                 "the last connect there failed; if this one does too, {} takes the client",
                 spare.title()
@@ -260,7 +280,8 @@ impl Forecaster<'_> {
         }
         let out = exclusions(groups, port, key, now, |it| shown_status(it, now));
         for (group, why) in out.iter().take(MAX_GROUPS) {
-            forecast.note(format!("{} {why}", group.title()));
+            let line = format!("{} {why}", group.title());
+            forecast.note(self.sources.with_latest_error(group, line));
         }
         if out.len() > MAX_GROUPS {
             forecast.note(format!(
@@ -296,11 +317,21 @@ impl Forecaster<'_> {
             forecast.warn(Outcome::Doubtful, End::TargetFinished, line);
         }
         let Some((failure, target)) = group
-            .failure_at(port)
+            .shown_failure_at(port)
             .and_then(|it| Some((it, group.targets.get(port)?)))
         else {
             return true;
         };
+        if !failure.is_recent(self.sources.clock.now()) {
+            let line = format!(
+                "the last connect to {} failed over a minute ago: {}",
+                target.configured, failure.error
+            );
+            forecast.add(Outcome::Doubtful, line);
+            forecast
+                .advise("let the client try again, because the server may have recovered since");
+            return false;
+        }
         let end = if failure.is_silence() {
             End::ConnectTimeout
         } else {
@@ -321,12 +352,39 @@ impl Forecaster<'_> {
         let shown = shown_status(group, self.sources.clock.now());
         match group.status() {
             Status::Up => format!("{}, which is {shown}", group.title()),
-            _ => format!("{}, which is {shown}: {}", group.title(), group.reason()),
+            _ => {
+                let text = format!("{}, which is {shown}: {}", group.title(), group.reason());
+                self.sources.with_latest_error(group, text)
+            }
         }
     }
-}
 
-fn warn_of_failed_check(forecast: &mut Forecast, group: &Group) {
-    let line = format!("{} has failed its last health check", group.title());
-    forecast.add(Outcome::Doubtful, line);
+    /// Returns the group's target for `port` with the error, if a check of exactly that target has failed
+    /// its latest run. This finds checks that only watch too, and ports that the checks ignore.
+    fn failed_check_at(&self, group: &Group, port: Port) -> Option<(TargetAddr, String)> {
+        let own = group
+            .settings
+            .targets_of(port.protocol())
+            .get(port.number())?;
+        self.sources
+            .health
+            .find_failed_run(group.id, |protocol, target, _| {
+                protocol == port.protocol() && *target == own
+            })
+    }
+
+    fn has_failed_check(&self, group: &Group, port: Port) -> bool {
+        group.health.failed_checks().is_some() || self.failed_check_at(group, port).is_some()
+    }
+
+    /// Adds a warning if [`Forecaster::has_failed_check`] is true.
+    fn warn_of_failed_check(&self, forecast: &mut Forecast, group: &Group, port: Port) {
+        let line = format!("{} has failed its last health check", group.title());
+        if group.health.failed_checks().is_some() {
+            forecast.add(Outcome::Doubtful, line);
+        } else if let Some((target, error)) = self.failed_check_at(group, port) {
+            forecast.add(Outcome::Doubtful, format!("{line} at {target}: {error}"));
+            forecast.advise("open that port on the server, or find out why it fails the check");
+        }
+    }
 }

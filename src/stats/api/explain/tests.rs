@@ -3,6 +3,7 @@
 use std::cell::Cell;
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::path::Path;
 use std::sync::Arc;
 
 use proptest::collection::vec;
@@ -390,12 +391,10 @@ impl<'a> Rig<'a> {
     }
 }
 
-#[test]
-fn a_connection_fares_as_its_forecast_says() {
-    let (block, folder) = (AddressBlock::claim(), tempfile::tempdir().unwrap());
-    let _server = Backend::silent("server", block.backend(0), &PORTS);
-    let no_checks = settings(&block, block.proxy(), "[groups.0]\nportmap = '$server'");
-    let checks = health::Prepared::new(&no_checks, &folder.path().join("health")).unwrap();
+/// Starts the health checks of a file that has none.
+fn no_checks(block: &AddressBlock, folder: &Path) -> health::Health {
+    let no_checks = settings(block, block.proxy(), "[groups.0]\nportmap = '$server'");
+    let checks = health::Prepared::new(&no_checks, &folder.join("health")).unwrap();
     let dependencies = health::Dependencies {
         names: Arc::new(Resolver::new(Box::new(|_| ()))),
         clock: Clock::start(),
@@ -405,7 +404,14 @@ fn a_connection_fares_as_its_forecast_says() {
         votes: None,
         watched_loops: Default::default(),
     };
-    let checks = checks.start(dependencies).unwrap();
+    checks.start(dependencies).unwrap()
+}
+
+#[test]
+fn a_connection_fares_as_its_forecast_says() {
+    let (block, folder) = (AddressBlock::claim(), tempfile::tempdir().unwrap());
+    let _server = Backend::silent("server", block.backend(0), &PORTS);
+    let checks = no_checks(&block, folder.path());
     let config = ProptestConfig {
         max_shrink_time: 10_000,
         ..ProptestConfig::default()
@@ -420,4 +426,30 @@ fn a_connection_fares_as_its_forecast_says() {
         rig.proxy.quit();
         result.unwrap_or_else(|panic| resume_unwind(panic))?;
     });
+}
+
+#[test]
+fn only_a_recent_failed_connect_is_a_reason_to_disable_a_server() {
+    let (block, folder) = (AddressBlock::claim(), tempfile::tempdir().unwrap());
+    let _server = Backend::silent("server", block.backend(0), &PORTS);
+    let checks = no_checks(&block, folder.path());
+    let file = "groups.0.portmap = '$server'\ngroups.1 = { portmap = '$server', backup = true }";
+    let mut rig = Rig::start(&block, block.address(2, 1), checks.view(), file);
+    let client = SocketAddr::new(block.client(0), *ports::unused(1).start());
+    rig.compare(client, PORTS[0], true).unwrap();
+    let (generation, now) = (rig.proxy.generation(), rig.sources.clock.now());
+    let group = generation.groups.get(GroupId(0)).unwrap();
+    let forecasts = [61, 1].map(|seconds| {
+        let at = now - Duration::from_secs(seconds);
+        group.note_failure(Port::Tcp(PORTS[0]), Errno::CONNREFUSED, at, at);
+        rig.forecast(client, PORTS[0])
+    });
+    rig.open.into_iter().for_each(client::reset);
+    rig.proxy.quit();
+    for (forecast, is_recent) in forecasts.iter().zip([false, true]) {
+        let text = format!("{forecast:?}");
+        assert_eq!(forecast.outcome, Outcome::Doubtful, "{text}");
+        assert_eq!(text.contains("tcpffee disable"), is_recent, "{text}");
+        assert_eq!(text.contains("over a minute ago"), !is_recent, "{text}");
+    }
 }

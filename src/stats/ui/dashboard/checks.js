@@ -7,6 +7,30 @@ const BARS = 30;
 const PITCH = 5;
 const HEIGHT = 18;
 
+/** The settings that tell checks of the same kind apart, each as a text. */
+const DETAILS = [
+  ({ steps }) => steps.join(", "),
+  ({ tls }) => (tls?.name ? `for ${tls.name}` : ""),
+  ({ timeout_seconds: timeout }) => `timeout ${duration(timeout)}`,
+  ({ fall }) => `fall ${fall}`,
+  ({ rise }) => `rise ${rise === 0 ? "manual" : rise}`,
+  ({ fall_action: action }) => `fall_action ${action}`,
+];
+
+/** Gives each check of one group a `title` that no other check of the group has. */
+export function withTitles(checks) {
+  const nameOf = ({ title, port, interval_seconds: interval }) => `${title}${port === null ? "" : ` on port ${port}`} every ${duration(interval)}`;
+  return checks.map((check) => {
+    const alike = checks.filter((other) => other !== check && nameOf(other) === nameOf(check));
+    const differs = (other, detail) => detail(other) !== detail(check);
+    const details = DETAILS.filter((detail) => alike.some((other) => differs(other, detail))).map((detail) => detail(check));
+    // The API does not show all settings.
+    const hasTwin = alike.some((other) => !DETAILS.some((detail) => differs(other, detail)));
+    const rest = [...details, hasTwin ? `id ${check.id}` : ""].filter(Boolean).join(", ");
+    return { ...check, title: rest === "" ? nameOf(check) : `${nameOf(check)} (${rest})` };
+  });
+}
+
 /** A check with its targets. */
 export function checkView() {
   const what = el("h4");
@@ -15,7 +39,7 @@ export function checkView() {
   return {
     element: el("section", { class: "check" }, what, targets, rest),
     update(check) {
-      setText(what, title(check));
+      setText(what, heading(check));
       setText(rest, `and ${counted(check.targets_left_out, "more target")}`);
       show(rest, check.targets_left_out > 0);
       syncChildren(targets, check.targets, (target) => target.target, targetView);
@@ -23,12 +47,11 @@ export function checkView() {
   };
 }
 
-function title({ kind, path, interval_seconds: interval, fall_action: action, observation, verdict }) {
-  const what = [kind.toUpperCase(), path].filter(Boolean).join(" ");
+function heading({ title, fall_action: action, observation, verdict }) {
   const differs = observation === verdict ? "" : `, ${observation} on this node, ${verdict} in the cluster`;
   const effect = { Up: ", only watches", Draining: ", keeps new clients away", Disabled: ", keeps all clients away" }[action];
   const consequence = verdict === "failing" ? effect : "";
-  return `${what} every ${duration(interval)}${consequence}${differs}`;
+  return `${title}${consequence}${differs}`;
 }
 
 function targetView() {

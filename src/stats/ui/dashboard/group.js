@@ -3,7 +3,7 @@
 import { el, syncChildren, mark, setSentence, setText, setAttribute, setMark, show } from "./dom.js";
 import { bytes, change, clientCounts, clock, count, counted, drainingSentence, duration, onThisNode, rate } from "./format.js";
 import { Chart } from "./chart.js";
-import { checkView } from "./checks.js";
+import { checkView, withTitles } from "./checks.js";
 import { Rate, Series } from "./series.js";
 import { targetLines, targetView } from "./targets.js";
 
@@ -52,7 +52,7 @@ export function rowView({ group: { id } }) {
       setMark(sign, levelOf(group));
       setText(title, titleOf(group));
       setText(status, stateOf(group));
-      setText(reason, reasonOf(group) || roleOf(group));
+      setText(reason, [reasonOf(group), roleOf(group)].filter(Boolean).join(" · "));
       setText(clients, clientCounts(group, entry.inCluster));
       showCard(entry);
       element.ontoggle = () => {
@@ -85,7 +85,7 @@ export function cardView({ group }) {
       showFigures(part, series, group);
       part.chart.draw(now, [series.connections], (most) => counted(most, "connection"));
       syncChildren(part.targets, targetLines(group.targets, group.targets_left_out), (line) => line.key, targetView);
-      syncChildren(part.checks, group.healthchecks, (check) => check.id, checkView);
+      syncChildren(part.checks, withTitles(group.healthchecks), (check) => check.id, checkView);
     },
   };
 }
@@ -113,8 +113,12 @@ function parts(group) {
   return { card, heading, sign, status, reason, progress, figures, trends, chart, targets, checks, ended };
 }
 
-function reasonOf(group) {
-  return group.reason || (group.failing ? "its server has failed clients in the last minute" : checkWarningOf(group));
+/** Why the group is not well, or "" if it is. */
+export function reasonOf(group) {
+  if (group.reason !== "") {
+    return [group.reason, group.failing && group.latest_check_error].filter(Boolean).join("; ");
+  }
+  return group.failing ? "its server has failed clients in the last minute" : checkWarningOf(group);
 }
 
 function showState(part, group, since, inCluster) {
@@ -133,7 +137,8 @@ function showState(part, group, since, inCluster) {
   show(part.progress, progress !== "");
 }
 
-function roleOf({ backup, weight }) {
+/** "backup, weight 2", or "" for a main group with the usual weight. */
+export function roleOf({ backup, weight }) {
   const words = [backup ? "backup" : "", weight === 1 ? "" : `weight ${weight}`];
   return words.filter(Boolean).join(", ");
 }
@@ -179,7 +184,8 @@ function showFigures({ figures, trends, ended }, series, group) {
   setText(trends[1], [limitOf(group), trend(series.connections)].filter(Boolean).join(", "));
   setText(trends[2], `${bytes(group.bytes_in)} total`);
   setText(trends[3], `${bytes(group.bytes_out)} total`);
-  const failed = ["connect_failed", "connect_timeout", "target_reset", "target_lost"]
+  // Failed connects are counted on the lines of the targets.
+  const failed = ["target_reset", "target_lost"]
     .filter((reason) => group.ended[reason] > 0)
     .map((reason) => `${reason.replaceAll("_", " ")} ${count(group.ended[reason])}`);
   setText(ended, failed.length > 0 ? `Since the start: ${failed.join(", ")}` : "");

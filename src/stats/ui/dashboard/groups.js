@@ -2,7 +2,7 @@
 
 import { byId, syncChildren, setText, show } from "./dom.js";
 import { count, counted } from "./format.js";
-import { STATES, cardView, checkWarningOf, isWell, rowView, stateOf, titleOf } from "./group.js";
+import { STATES, cardView, checkWarningOf, isWell, reasonOf, roleOf, rowView, stateOf, titleOf } from "./group.js";
 
 /** Most groups that are shown as cards. */
 const MAX_CARDS = 9;
@@ -58,7 +58,7 @@ function matches(group, word) {
     return isWord(stateOf(group)) || (isWord("Failing") && checkWarningOf(group) !== "");
   }
   const hasWord = (text) => text?.toLowerCase().includes(word);
-  return [titleOf(group), group.service, stateOf(group), group.reason].some(hasWord)
+  return [titleOf(group), group.service, stateOf(group), reasonOf(group), roleOf(group)].some(hasWord)
     || group.targets.some(({ target, address }) => hasWord(target) || hasWord(address));
 }
 

@@ -1,4 +1,4 @@
-// The search. It explains what happens to one client, or lists the sticks and connections of a network.
+// The search. It explains what happens to one client, or lists the refusals, sticks and connections of a network.
 
 import { RequestError, get } from "./api.js";
 import { byId, el, focusOn, mark, setMark, setSentence, setText, show } from "./dom.js";
@@ -88,7 +88,8 @@ async function explain({ text }) {
   const answer = await get(`api/v1/explain?client=${encodeURIComponent(text)}`);
   const ifNew = answer.resembles_address ? MISTYPED_ADDRESS : NEW_CLIENT;
   const services = answer.services.map((service) => explanation(service, ifNew));
-  return { state: `Client ${answer.client}`, parts: [...answer.notes.map(sentence), ...services] };
+  const ofRemoved = connectionTable(answer.connections_of_removed_services, false);
+  return { state: `Client ${answer.client}`, parts: [...answer.notes.map(sentence), ofRemoved, ...services] };
 }
 
 /** `ifNew` is the level and the word for a client that is unknown, and would be served. */
@@ -138,10 +139,19 @@ async function list(mine) {
     ({ entries, next }) => connectionTable(entries, next !== null),
     (error) => el("p", { class: "note" }, `No list of connections: ${error.message}`),
   );
+  const refusals = text === "" ? [] : await refusalsOf(text);
   const found = sticks.length === 0 ? "No stick" : counted(sticks.length, "stick");
   const where = text === "" ? "in the table" : `of ${text}`;
   const more = mine.next === null ? "" : sticks.length >= MAX_SHOWN ? "; more are in the API" : " so far";
-  return { state: `${found} ${where}${more}`, parts: [stickTable(sticks), connections] };
+  return { state: `${found} ${where}${more}`, parts: [...refusals, stickTable(sticks), connections] };
+}
+
+/** The explanations of the services whose `allow` or `deny` keeps some of a network out. */
+async function refusalsOf(network) {
+  return get(`api/v1/explain?client=${encodeURIComponent(network)}`).then(
+    ({ is_network: isNetwork, services }) => (isNetwork ? services.map((service) => explanation(service, NEW_CLIENT)) : []),
+    (error) => [el("p", { class: "note" }, `Not compared with allow and deny: ${error.message}`)],
+  );
 }
 
 function stickTable(sticks) {

@@ -16,16 +16,17 @@ export function targetLines(targets, leftOut) {
   for (const target of targets) {
     const { key, place } = placeOf(target);
     const prefix = target.protocol === "udp" ? "UDP " : "";
-    const one = places.get(prefix + key) ?? { place, prefix, ports: [], failures: 0, isAbsent: target.address === null };
+    const one = places.get(prefix + key) ?? { place, prefix, ports: [], failures: new Map(), isAbsent: target.address === null };
     one.ports.push(target.port);
-    one.failures += target.connect_failures;
+    // Ports that lead to the same target share its count.
+    one.failures.set(target.target, target.connect_failures);
     places.set(prefix + key, one);
   }
   const lines = [...places].map(([key, one]) => ({
     key,
     ports: one.prefix + portRanges(one.ports),
     place: one.place,
-    failures: one.failures,
+    failures: [...one.failures.values()].reduce((sum, amount) => sum + amount),
     isAbsent: one.isAbsent,
   }));
   lines.sort((a, b) => b.isAbsent - a.isAbsent || b.failures - a.failures);
