@@ -11,12 +11,12 @@ pub const ELSEWHERE: &[(&str, &str, &str)] = &[
     ("README.md", "packaging/release", ".ci/long"),
     ("README.md", "tar xf", "tests/package/tarball.rs"),
     (
-        "docs/OPERATING.md",
+        "docs/PRODUCTION.md",
         "tcpffee --name licences check",
         "tests/package/instances.rs",
     ),
     (
-        "docs/OPERATING.md",
+        "docs/PRODUCTION.md",
         "# /etc/tcpffee/licences.toml",
         "tests/package/instances.rs",
     ),

@@ -2,9 +2,9 @@
 
 use crate::package::machine::Machine;
 
-/// The example in docs/OPERATING.md that begins so.
+/// The example in docs/PRODUCTION.md that begins so.
 fn example(begins: &str) -> &'static str {
-    let blocks = include_str!("../../docs/OPERATING.md").split("```");
+    let blocks = include_str!("../../docs/PRODUCTION.md").split("```");
     let mut texts = blocks.filter_map(|block| Some(block.split_once('\n')?.1));
     texts.find(|text| text.starts_with(begins)).unwrap()
 }
