@@ -18,4 +18,5 @@ mod node_jobs;
 pub mod page;
 mod pair;
 mod server_jobs;
+mod speed;
 mod stage;

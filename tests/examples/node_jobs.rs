@@ -15,11 +15,17 @@ use crate::support::{cannot_run, client, eventually};
 /// The last numbers of the clients' addresses.
 const CLIENTS: Range<u8> = 10..22;
 
+/// While this file exists, the unit does not start tcpffee again.
+pub(super) const STAYS_STOPPED: &str = "/run/stays-stopped";
+
 /// Starts tcpffee as its unit does, and makes `systemctl restart tcpffee` work.
 fn start_unit(node: &Machine) {
     let unit = format!(
         "export TCPFFEE_PID_PATH=/run/tcpffee/tcpffee.pid
-        while :; do {} tcpffee run 2>>/run/log; done",
+        while :; do
+            {} tcpffee run 2>>/run/log
+            while [ -e {STAYS_STOPPED} ]; do sleep 0.02; done
+        done",
         WITH_ITS_PARENT.join(" ")
     );
     node.background(&["sh", "-c", &unit]);
@@ -58,7 +64,7 @@ pub(super) fn await_keepalived(node: &Machine, line: &str) {
 }
 
 /// Starts a pair with this configuration. Node 1 is active.
-fn running_pair(file: &str) -> Pair {
+pub(super) fn running_pair(file: &str) -> Pair {
     pair_with_keepalived(file, keepalived_file)
 }
 

@@ -12,6 +12,7 @@ mod import;
 mod nginx;
 mod old; // the balancers that people come from
 mod original;
+mod speed;
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream};
