@@ -37,6 +37,7 @@ fn every_job_with_an_example_has_a_test() {
         "client_jobs.rs",
         "server_jobs.rs",
         "node_jobs.rs",
+        "sharing_jobs.rs",
     ];
     let tests = files
         .map(|name| read(&format!("tests/examples/{name}")))
@@ -45,6 +46,13 @@ fn every_job_with_an_example_has_a_test() {
         let has_test = tests.contains(&format!("job(\"{title}\")"));
         assert!(has_test || examples.is_empty(), "no test runs {title}");
     }
+}
+
+/// The first piece of inline code in `text` that begins so.
+pub fn quoted<'t>(text: &'t str, begins: &str) -> &'t str {
+    let mut pieces = text.split('`');
+    let found = pieces.find(|it| it.starts_with(begins));
+    found.unwrap_or_else(|| panic!("the text does not quote {begins}"))
 }
 
 /// The example configuration, with sticks that outlast a test.

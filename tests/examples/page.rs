@@ -89,6 +89,11 @@ pub const ELSEWHERE: &[(&str, &str, &str)] = &[
     ),
     (
         MIGRATING,
+        "# After: /etc/tcpffee/tcpffee.toml, in place of a virtual_server",
+        "tests/real/migrating/backups.rs",
+    ),
+    (
+        MIGRATING,
         "# Before: /etc/tcpffee/tcpffee.toml of the original",
         ORIGINAL,
     ),

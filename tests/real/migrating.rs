@@ -6,6 +6,7 @@
 
 #![allow(clippy::unwrap_used, reason = "in a test it is an assertion")]
 
+mod backups;
 mod change_over;
 mod haproxy;
 mod import;

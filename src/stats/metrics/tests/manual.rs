@@ -31,6 +31,19 @@ With Prometheus, load `alerts.yml` from `/usr/share/doc/tcpffee/examples/` (in t
 servers, connections, limits, reloads, saved state, the cluster and its virtual IPs. The same folder has
 `grafana-dashboard.json`.
 
+## Mail without Prometheus
+
+While other servers work, a dead server leaves the health page at 200, and `tcpffee status` exits
+with 0. This command prints the page's reasons and warnings, or an error if tcpffee does not answer.
+If all is well, it prints nothing.
+
+```sh
+curl -sS -m 10 http://127.0.0.1:2340/api/v1/health | jq -r '.reasons[], .warnings[]'
+```
+
+Run it from cron on each node, and set `MAILTO` in the crontab. cron then mails the output at each
+run, until the fault is gone. The machine needs jq, and must be able to send mail.
+
 ## Scraping
 
 `GET /metrics` on `stats_bind_socket` answers in Prometheus' text format 0.0.4:
