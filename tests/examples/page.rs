@@ -23,7 +23,7 @@ pub const ELSEWHERE: &[(&str, &str, &str)] = &[
     // The command returns after the whole `expiration`.
     (
         "man/tcpffee.8",
-        "tcpffee drain 10.0.0.12 --wait",
+        "tcpffee drain --host 10.0.0.12 --wait",
         "tests/config/man/examples.rs",
     ),
     (

@@ -145,7 +145,7 @@ fn the_draining_commands_wait_for_the_last_client() {
             .map(|from| client::greet(from, (CLIENT, 5280).into()).expect("a server answers"));
         let commands = commands_with(
             "Draining a server without interrupting clients",
-            "tcpffee drain 10.0.0.12 --wait",
+            "tcpffee drain --host 10.0.0.12 --wait",
         );
         std::thread::scope(|scope| {
             let drained = scope.spawn(|| run(&proxy, &commands));
