@@ -25,6 +25,7 @@ const ORDER: &[&str] = &[
     "connect_timeout",
     "shutdown_grace",
     "allow",
+    "send_proxy_ports",
     "transparent_listen",
     "bind_source",
     "stats_bind_socket",
