@@ -3,7 +3,9 @@
 use std::net::{IpAddr, SocketAddr};
 
 use super::lists::obstacle;
-use crate::config::{self, IpNetwork, KeyType, MAX_SLICE_END, Protocol, ServiceSettings, no_such_service};
+use crate::config::{
+    self, IpNetwork, KeyType, MAX_SLICE_END, Protocol, ServiceSettings, no_such_service,
+};
 use crate::control::command::ExplainQuery;
 use crate::net::address::Port;
 use crate::proxy::generation::Generation;
