@@ -16,8 +16,8 @@ use super::sticks::SticksFilter;
 use crate::config::StateDir;
 use crate::config::environment::Instance;
 use crate::control::ConnectionsFilter;
+use crate::control::action::Action;
 use crate::control::command::ExplainQuery;
-use crate::control::order::Order;
 use crate::control::rebalance::Rebalance;
 
 /// The headings of `--help`, each with its commands.
@@ -193,7 +193,7 @@ pub(crate) enum Task {
     },
     /// A command that changes something in the running process, such as `reload` or `stop`.
     #[command(flatten)]
-    Order(Order),
+    Action(Action),
     /// Send no new clients to a group; it keeps serving its existing clients
     ///
     /// The group becomes Draining, and `drain_timeout` begins. The drain lasts through reloads and
@@ -440,10 +440,10 @@ impl Task {
         match self {
             Task::Run(_)
             | Task::Check(_)
-            | Task::Order(Order::ReloadWith { dry_run: true, .. }) => None,
+            | Task::Action(Action::ReloadWith { dry_run: true, .. }) => None,
             Task::CheckList { .. } => Some("`check-list` reads no configuration"),
             Task::Demo => Some("`demo` has a configuration of its own"),
-            Task::Order(_)
+            Task::Action(_)
             | Task::Drain(_)
             | Task::Disable { .. }
             | Task::Enable(_)

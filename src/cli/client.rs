@@ -25,7 +25,7 @@ static QUOTED_TEXT_OR_COMMAND: LazyLock<Regex> = LazyLock::new(|| {
 
 /// Sends a command to the running process and prints the result.
 pub(crate) fn send(state: &StateDir, command: Command) -> ExitCode {
-    let result = RunningProcess::new(state).order(command);
+    let result = RunningProcess::new(state).run(command);
     result.unwrap_or_else(|failure| failure.print())
 }
 
@@ -55,7 +55,7 @@ impl RunningProcess {
     }
 
     /// Sends a command, and prints its progress and its result.
-    pub fn order(&self, command: Command) -> Result<ExitCode, Failure> {
+    pub fn run(&self, command: Command) -> Result<ExitCode, Failure> {
         let response = self.request(command, &mut |progress| print(&progress.text))?;
         Ok(self.print_result(&response))
     }

@@ -6,8 +6,8 @@ use super::Arguments;
 use super::orders::{preview_reload, set_status};
 use super::run::{demo, run, with_log};
 use crate::cli::arguments::{ClusterTask, ConnectionsTask, SticksTask, Task};
+use crate::control::action::Action;
 use crate::control::command::Command;
-use crate::control::order::Order;
 use crate::groups::Status;
 use crate::{cli, logging};
 
@@ -16,7 +16,7 @@ pub fn main() -> ExitCode {
     let arguments = Arguments::from_command_line();
     let task = arguments.task();
     let state = arguments.state_dir();
-    let send = |order: Order| cli::client::send(&state, order.into());
+    let send = |action: Action| cli::client::send(&state, action.into());
     match task {
         Task::Run(_) => with_log(logging::DEFAULT_FILTER, |service_manager| {
             run(arguments.config, &state, service_manager)
@@ -40,8 +40,10 @@ pub fn main() -> ExitCode {
         Task::Sticks {
             task: Some(task), ..
         } => match task {
-            SticksTask::Remove { key } => send(Order::SticksRemove { key }),
-            SticksTask::Move { key, group, close } => send(Order::SticksMove { key, group, close }),
+            SticksTask::Remove { key } => send(Action::SticksRemove { key }),
+            SticksTask::Move { key, group, close } => {
+                send(Action::SticksMove { key, group, close })
+            }
             SticksTask::Rebalance(arguments) => cli::rebalance::rebalance(&state, arguments),
             SticksTask::Export => cli::export::export(&state),
             SticksTask::Import(import) => cli::import::import(&state, &import),
@@ -54,14 +56,14 @@ pub fn main() -> ExitCode {
         Task::Connections {
             task: Some(ConnectionsTask::Close(filter)),
             ..
-        } => send(Order::ConnectionsClose(filter)),
+        } => send(Action::ConnectionsClose(filter)),
         Task::Drain(drain) => cli::drain(&state, drain),
         Task::Disable { which, keep } => set_status(&state, &which, Status::Disabled, keep),
         Task::Enable(enable) => cli::enable::enable(&state, &enable),
-        Task::Cluster(ClusterTask::Form { yes }) => send(Order::ClusterForm { yes }),
-        Task::Order(Order::ReloadWith { dry_run: true, .. }) => {
+        Task::Cluster(ClusterTask::Form { yes }) => send(Action::ClusterForm { yes }),
+        Task::Action(Action::ReloadWith { dry_run: true, .. }) => {
             preview_reload(&state, arguments.config.as_deref())
         }
-        Task::Order(order) => send(order.plain()),
+        Task::Action(action) => send(action.plain()),
     }
 }

@@ -11,8 +11,9 @@ use super::orders::{GroupOrHost, give};
 use super::output::{escaped, print, print_error};
 use super::wait::{NO_ANSWER, Wait};
 use crate::config::StateDir;
+use crate::control::action::{Action, time};
 use crate::control::command::Query;
-use crate::control::order::{Order, OrderedGroup, StatusOrder, time};
+use crate::control::order::{OrderedGroup, StatusOrder};
 use crate::groups::{Machine, Status};
 use crate::stats::remaining::{Neighbours, Remaining};
 use crate::util::{counted, joined, listed, shell_word};
@@ -55,7 +56,7 @@ pub fn drain(state: &StateDir, arguments: Drain) -> ExitCode {
     };
     let GroupOrHost { group, host } = arguments.which;
     let host = host.zip(order.groups.machine());
-    let result = give(&process, Order::SetStatus(order)).and_then(|mut groups| {
+    let result = give(&process, Action::SetStatus(order)).and_then(|mut groups| {
         if !arguments.wait {
             return Ok(Exit::Done);
         }

@@ -14,9 +14,9 @@ use super::orders::{GroupOrHost, give, set_status};
 use super::output::{escaped, print};
 use super::wait::{NO_ANSWER, Wait};
 use crate::config::StateDir;
+use crate::control::action::{Action, time};
 use crate::control::chosen_groups::ChosenGroups;
 use crate::control::command::{Query, WaitStart};
-use crate::control::order::{Order, time};
 use crate::groups::Status;
 use crate::stats::comeback::Comeback;
 
@@ -166,7 +166,7 @@ fn enable_awaited(
 ) -> Result<Vec<Comeback>, Failure> {
     let give_orders = || {
         let awaited = groups.iter().map(|it| (it.handle.clone(), it.begun));
-        let given = give(process, Order::EnableAwaited(awaited.collect()));
+        let given = give(process, Action::EnableAwaited(awaited.collect()));
         let now = ask_again(process, groups)?;
         let is_overruled = now.iter().any(|it| it.is_overruled);
         if is_overruled {

@@ -10,8 +10,9 @@ use super::Exit;
 use super::client::{Failure, RunningProcess, send};
 use super::output::{print, print_error};
 use crate::config::{self, StateDir};
+use crate::control::action::{Action, Draft};
 use crate::control::chosen_groups::ChosenGroups;
-use crate::control::order::{Draft, Order, OrderedGroup, StatusOrder};
+use crate::control::order::{OrderedGroup, StatusOrder};
 use crate::groups::Status;
 
 /// Prints what a reload would change. If `file` is given, its text is sent with the command,
@@ -31,7 +32,7 @@ pub(super) fn preview_reload(state: &StateDir, file: Option<&Path>) -> ExitCode 
     match file.map(read).transpose() {
         Ok(draft) => send(
             state,
-            Order::ReloadWith {
+            Action::ReloadWith {
                 dry_run: true,
                 lists: false,
                 draft,
@@ -65,8 +66,8 @@ impl GroupOrHost {
 }
 
 /// Sends a `drain`, `disable` or `enable`, and prints the result for each group.
-pub(super) fn give(process: &RunningProcess, order: Order) -> Result<Vec<OrderedGroup>, Failure> {
-    let groups: Vec<OrderedGroup> = process.ask(order)?;
+pub(super) fn give(process: &RunningProcess, action: Action) -> Result<Vec<OrderedGroup>, Failure> {
+    let groups: Vec<OrderedGroup> = process.ask(action)?;
     for group in &groups {
         process.print_report(&group.text, &group.lines);
     }
@@ -84,6 +85,6 @@ pub(super) fn set_status(
         keep,
         ..StatusOrder::new(which.chosen(), status)
     };
-    let result = give(&RunningProcess::new(state), Order::SetStatus(order));
+    let result = give(&RunningProcess::new(state), Action::SetStatus(order));
     result.map_or_else(|failure| failure.print(), |_| Exit::Done.into())
 }

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use super::client::{Failure, RunningProcess};
 use super::output::Progress;
 use crate::config::StateDir;
-use crate::control::order::Order;
+use crate::control::action::Action;
 use crate::control::rebalance::{Rebalance, RebalanceProgress, RebalanceStep};
 
 pub(super) fn rebalance(state: &StateDir, arguments: Rebalance) -> ExitCode {
@@ -15,7 +15,7 @@ pub(super) fn rebalance(state: &StateDir, arguments: Rebalance) -> ExitCode {
 fn run_steps(process: &RunningProcess, arguments: Rebalance) -> Result<ExitCode, Failure> {
     let (mut step, mut progress) = (RebalanceStep::first(arguments), Progress::new());
     loop {
-        let mut response = process.request(Order::SticksRebalance(step), &mut |_| {})?;
+        let mut response = process.request(Action::SticksRebalance(step), &mut |_| {})?;
         let Some(data) = response.data.take() else {
             return Ok(process.print_result(&response));
         };

@@ -11,8 +11,8 @@ use crate::cluster::{self, identity::NodeIdError};
 use crate::config::{
     self, DefaultsWatch, Environment, Loaded, Problems, StateDir, StateDirError, pid_link,
 };
-use crate::control::MAX_PENDING_ORDERS;
-use crate::control::order::{Order, PendingOrder};
+use crate::control::MAX_PENDING_ACTIONS;
+use crate::control::action::{Action, PendingAction};
 use crate::control::pid_file::{PidFile, PidFileError};
 use crate::logging::{self, LogGuard};
 use crate::supervisor::files::{self, ForeignState, PathsCollide, Unwritable};
@@ -35,15 +35,15 @@ pub(super) fn run(
     service_manager: &ServiceManager,
 ) -> Result<ExitCode, Failure> {
     add_option_to_logged_commands(state);
-    let orders = OrderQueue::open()?;
+    let actions = ActionQueue::open()?;
     service_manager.set_main(!OldProcess::exists());
     let old = OldProcess::exists().then(OldProcess::greet).transpose();
     let mut old = old.map_err(StartError::from)?;
-    let started = start_from_file(config_path, state, &orders, service_manager, old.as_mut());
+    let started = start_from_file(config_path, state, &actions, service_manager, old.as_mut());
     if let (Err(failure), Some(old)) = (&started, old) {
         old.report(failure.for_upgrade());
     }
-    let OrderQueue { sender, receiver } = orders;
+    let ActionQueue { sender, receiver } = actions;
     drop(sender);
     Ok(started?.map_or(0, |it| it.run(receiver)).into())
 }
@@ -69,7 +69,7 @@ fn add_option_to_logged_commands(state: &StateDir) {
 fn start_from_file(
     config_path: Option<PathBuf>,
     state: &StateDir,
-    orders: &OrderQueue,
+    actions: &ActionQueue,
     service_manager: &ServiceManager,
     old: Option<&mut OldProcess>,
 ) -> Result<Option<Supervisor>, Failure> {
@@ -84,7 +84,7 @@ fn start_from_file(
     let mut wait = NameWait::default();
     let pid_path = environment.pid_path().to_owned();
     let wait_for_names = |why: &NodeIdError, pause| {
-        old.is_none() && wait.pause(why, pause, &pid_path, orders, service_manager)
+        old.is_none() && wait.pause(why, pause, &pid_path, actions, service_manager)
     };
     match cluster::own_id_by_host(&loaded.config, &environment, wait_for_names) {
         Ok(None) => {}
@@ -108,7 +108,7 @@ fn start_from_file(
             loaded,
             environment.clone(),
             config_path,
-            orders.sender.clone(),
+            actions.sender.clone(),
             service_manager,
         )?
     };
@@ -136,7 +136,7 @@ impl NameWait {
         why: &NodeIdError,
         pause: Duration,
         pid_path: &Path,
-        orders: &OrderQueue,
+        actions: &ActionQueue,
         manager: &ServiceManager,
     ) -> bool {
         if !std::mem::replace(&mut self.has_begun, true) {
@@ -144,15 +144,15 @@ impl NameWait {
             self.pid_file = PidFile::acquire(pid_path).ok();
         }
         manager.progress("waiting for the peers' names");
-        let order = orders.receiver.recv_timeout(pause);
-        self.is_stopped = order.is_ok_and(|it| it.order == Order::Stop);
+        let action = actions.receiver.recv_timeout(pause);
+        self.is_stopped = action.is_ok_and(|it| it.action == Action::Stop);
         !self.is_stopped
     }
 }
 
 /// Runs `tcpffee demo`: starts three small servers, and the proxy in front of them.
 pub(super) fn demo(service_manager: &ServiceManager) -> Result<ExitCode, Failure> {
-    let orders = OrderQueue::open()?;
+    let actions = ActionQueue::open()?;
     let environment = StateDir::default().environment()?;
     let demo = DemoServers::start(environment)?;
     let (loaded, environment) = (demo.loaded.clone(), demo.environment.clone());
@@ -161,27 +161,27 @@ pub(super) fn demo(service_manager: &ServiceManager) -> Result<ExitCode, Failure
         loaded,
         environment,
         config_path,
-        orders.sender,
+        actions.sender,
         service_manager,
     )?;
     let supervisor = Supervisor::start(start, None)?;
     cli::print(&demo.instructions());
-    Ok(supervisor.run(orders.receiver).into())
+    Ok(supervisor.run(actions.receiver).into())
 }
 
 /// The queue that carries commands, such as reload and stop, to the supervisor.
-struct OrderQueue {
-    sender: Sender<PendingOrder>,
-    receiver: Receiver<PendingOrder>,
+struct ActionQueue {
+    sender: Sender<PendingAction>,
+    receiver: Receiver<PendingAction>,
 }
 
-impl OrderQueue {
+impl ActionQueue {
     /// Creates the queue and installs the signal handlers that feed it. Call this first at startup,
     /// because without the handlers a reload signal would kill the process.
-    fn open() -> Result<OrderQueue, SignalError> {
-        let (sender, receiver) = bounded(MAX_PENDING_ORDERS);
+    fn open() -> Result<ActionQueue, SignalError> {
+        let (sender, receiver) = bounded(MAX_PENDING_ACTIONS);
         signals::set_up_process(sender.clone())?;
-        Ok(OrderQueue { sender, receiver })
+        Ok(ActionQueue { sender, receiver })
     }
 }
 
@@ -191,7 +191,7 @@ fn prepare(
     loaded: Loaded,
     environment: Environment,
     config_path: PathBuf,
-    orders: Sender<PendingOrder>,
+    actions: Sender<PendingAction>,
     service_manager: &ServiceManager,
 ) -> Result<Launch, Failure> {
     for warning in &loaded.warnings {
@@ -206,7 +206,7 @@ fn prepare(
         config_stamp: None,
         defaults: None,
         service_manager: service_manager.clone(),
-        orders,
+        actions,
         program: None,
     })
 }

@@ -12,8 +12,8 @@ use socket2::{Domain, SockAddr, Socket, Type};
 
 use super::lines::Lines;
 use super::{Request, Response, ResponseKind, socket_path};
+use crate::control::action::Action;
 use crate::control::command::Command;
-use crate::control::order::Order;
 use crate::control::pid_file::{self, Holder};
 use crate::util::wait_until;
 
@@ -197,7 +197,7 @@ pub(crate) fn request(
     }
     send(&stream, &command).map_err(unreachable)?;
     let mut response = await_response(&socket, &stream, pid, &command, on_progress);
-    if command == Command::Order(Order::Stop) {
+    if command == Command::Action(Action::Stop) {
         response = await_exit(response, pid_path, pid, &stream);
     }
     response.map(|response| Outcome { pid, response })
@@ -266,7 +266,7 @@ fn await_response(
     command: &Command,
     on_progress: &mut dyn FnMut(&Response),
 ) -> Result<Response, RequestError> {
-    let limit = (*command != Command::Order(Order::Stop)).then_some(RESPONSE_TIMEOUT);
+    let limit = (*command != Command::Action(Action::Stop)).then_some(RESPONSE_TIMEOUT);
     let deadline = limit.map(|limit| Instant::now() + limit);
     let cut_off = |reason| RequestError::CutOff {
         pid,

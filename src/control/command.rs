@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use clap::ValueHint;
 use serde::{Deserialize, Serialize};
 
-use super::order::Order;
+use super::action::Action;
 use super::stick_line::ExportPosition;
 use super::{ConnectionsFilter, Response, SticksQuery};
 use crate::groups::Machine;
@@ -25,7 +25,7 @@ pub(crate) enum Command {
     Log { filter: Option<String> },
     /// Change something in the process. The supervisor carries out these commands one at a time.
     #[serde(untagged)]
-    Order(Order),
+    Action(Action),
     /// Read something. The thread that serves the client responds.
     #[serde(untagged)]
     Query(Query),
@@ -120,9 +120,9 @@ pub(crate) struct ExplainQuery {
     pub service: Option<String>,
 }
 
-impl From<Order> for Command {
-    fn from(order: Order) -> Command {
-        Command::Order(order)
+impl From<Action> for Command {
+    fn from(action: Action) -> Command {
+        Command::Action(action)
     }
 }
 
@@ -137,7 +137,7 @@ impl std::fmt::Display for Command {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Command::Log { .. } => f.write_str("log"),
-            Command::Order(order) => order.fmt(f),
+            Command::Action(action) => action.fmt(f),
             Command::Query(query) => query.fmt(f),
         }
     }

@@ -8,8 +8,8 @@ use std::time::Duration;
 use clap::ValueHint;
 use serde::{Deserialize, Serialize};
 
+use super::action::time;
 use super::chosen_groups::ChosenGroups;
-use super::order::time;
 
 /// The arguments of `tcpffee sticks rebalance`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, clap::Args)]

@@ -17,8 +17,8 @@ use socket2::{Domain, SockAddr, Socket, Type};
 use super::lines::Lines;
 use super::pid_file::PidFile;
 use super::{EXIT_NO_ANSWER, Reply, Request, Response, ResponseKind, UNKNOWN_COMMAND, socket_path};
+use crate::control::action::{Action, PendingAction};
 use crate::control::command::{Command, StatusSource};
-use crate::control::order::{Order, PendingOrder};
 use crate::util::locks::{Lock, ignore_poison};
 use crate::util::threads;
 
@@ -69,7 +69,7 @@ struct Server {
     listener: UnixListener,
     clients: Arc<Clients>,
     /// Queues commands such as reload and stop for the supervisor.
-    orders: Sender<PendingOrder>,
+    actions: Sender<PendingAction>,
     /// Provides the responses to read-only commands. It is unset until the process has finished
     /// starting.
     status_source: OnceLock<Arc<dyn StatusSource>>,
@@ -83,9 +83,9 @@ impl ControlSocket {
     /// Fails if the socket cannot be created or its thread cannot be started.
     pub(crate) fn listen(
         pid_file: &PidFile,
-        orders: Sender<PendingOrder>,
+        actions: Sender<PendingAction>,
     ) -> Result<ControlSocket, ControlError> {
-        ControlSocket::open_at(socket_path(pid_file.path()), orders)
+        ControlSocket::open_at(socket_path(pid_file.path()), actions)
     }
 
     /// Opens the control socket under a temporary name, because the old process of an upgrade still
@@ -95,11 +95,11 @@ impl ControlSocket {
     /// Fails like [`ControlSocket::listen`].
     pub(crate) fn listen_beside(
         pid_file: &PidFile,
-        orders: Sender<PendingOrder>,
+        actions: Sender<PendingAction>,
     ) -> Result<ControlSocket, ControlError> {
         // Keep the temporary name as short as the final name, because socket paths have a length
         // limit.
-        ControlSocket::open_at(socket_path(pid_file.path()).with_extension("soc~"), orders)
+        ControlSocket::open_at(socket_path(pid_file.path()).with_extension("soc~"), actions)
     }
 
     /// Checks that the control socket could be created next to this PID file: the path is short
@@ -133,12 +133,15 @@ impl ControlSocket {
         self.server.clients.state.locked().count > 0
     }
 
-    fn open_at(path: PathBuf, orders: Sender<PendingOrder>) -> Result<ControlSocket, ControlError> {
+    fn open_at(
+        path: PathBuf,
+        actions: Sender<PendingAction>,
+    ) -> Result<ControlSocket, ControlError> {
         let open = || {
             let server = Arc::new(Server {
                 listener: listen(&path)?,
                 clients: Arc::default(),
-                orders,
+                actions,
                 status_source: OnceLock::new(),
             });
             let accepting = Arc::clone(&server);
@@ -328,7 +331,7 @@ impl Server {
             }
         };
         let response = match (command, self.status_source.get()) {
-            (Command::Order(order), _) => return self.pass_on(stream, order.plain()),
+            (Command::Action(action), _) => return self.pass_on(stream, action.plain()),
             (Command::Log { filter }, _) => {
                 let done = |(text, lines)| Response {
                     lines,
@@ -348,17 +351,17 @@ impl Server {
         write(stream, &response)
     }
 
-    /// Passes an order to the supervisor, and its responses to the client.
-    fn pass_on(&self, stream: &UnixStream, order: Order) -> io::Result<()> {
-        if order.is_logged() {
+    /// Passes an action to the supervisor, and its responses to the client.
+    fn pass_on(&self, stream: &UnixStream, action: Action) -> io::Result<()> {
+        if action.is_logged() {
             let account = account_of(stream);
-            log::info!("`{order}` received by the control socket, from {account}");
+            log::info!("`{action}` received by the control socket, from {account}");
         }
         let (reply, responses) = Reply::new();
-        let pending = PendingOrder { order, reply };
+        let pending = PendingAction { action, reply };
         // If the supervisor's queue stays full or is closed, the command is dropped. Dropping its
         // `Reply` sends an error to the client.
-        drop(self.orders.send_timeout(pending, CLIENT_TIMEOUT));
+        drop(self.actions.send_timeout(pending, CLIENT_TIMEOUT));
         forward(stream, &responses)
     }
 }

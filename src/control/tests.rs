@@ -8,13 +8,13 @@ use std::{fs, thread};
 
 use crossbeam_channel::{Receiver, unbounded};
 
+use super::action::{Action, PendingAction};
 use super::chosen_groups::ChosenGroups;
 use super::client::{Outcome, RequestError, request};
 use super::command::{Command, Query, StatusSource};
 use super::order::StatusOrder;
-use super::order::{Order, PendingOrder};
 use super::*;
-use crate::control::order::MAX_PENDING_RESPONSES;
+use crate::control::action::MAX_PENDING_RESPONSES;
 use crate::control::pid_file::PidFile;
 use crate::groups::Status;
 
@@ -30,11 +30,11 @@ struct Running {
 }
 
 impl Running {
-    fn start() -> (Running, Receiver<PendingOrder>) {
+    fn start() -> (Running, Receiver<PendingAction>) {
         let dir = tempfile::tempdir().unwrap();
         let pid_path = dir.path().join("tcpffee.pid");
         let pid_file = PidFile::acquire(&pid_path).unwrap();
-        let (sender, orders) = unbounded();
+        let (sender, actions) = unbounded();
         let socket = ControlSocket::listen(&pid_file, sender).unwrap();
         let running = Running {
             pid_path,
@@ -42,7 +42,7 @@ impl Running {
             pid_file: Some(pid_file),
             _dir: dir,
         };
-        (running, orders)
+        (running, actions)
     }
 
     fn connect(&self) -> UnixStream {
@@ -63,9 +63,9 @@ impl Running {
 
 /// Receives the next queued command as the supervisor would, asserts that it equals `expected`, and
 /// returns its `Reply`.
-fn take(orders: &Receiver<PendingOrder>, expected: &Order) -> Reply {
-    let pending = orders.recv_timeout(LONG).unwrap();
-    assert_eq!(pending.order, *expected);
+fn take(actions: &Receiver<PendingAction>, expected: &Action) -> Reply {
+    let pending = actions.recv_timeout(LONG).unwrap();
+    assert_eq!(pending.action, *expected);
     pending.reply
 }
 
@@ -77,14 +77,14 @@ fn response_of(stream: &UnixStream) -> Response {
 
 #[test]
 fn a_reload_reports_its_progress_and_its_result() {
-    let (running, orders) = Running::start();
+    let (running, actions) = Running::start();
     thread::scope(|scope| {
         scope.spawn(|| {
-            let reply = take(&orders, &Order::Reload);
+            let reply = take(&actions, &Action::Reload);
             reply.progress("reading");
             reply.done("reloaded", vec!["groups.1.drain: false → true".to_owned()]);
         });
-        let (outcome, progress) = running.ask(Order::Reload);
+        let (outcome, progress) = running.ask(Action::Reload);
         let response = outcome.unwrap().response;
         assert_eq!((response.kind, response.exit), (ResponseKind::Done, 0));
         assert_eq!(response.text, "reloaded");
@@ -95,14 +95,14 @@ fn a_reload_reports_its_progress_and_its_result() {
 
 #[test]
 fn forming_a_cluster_is_asked_for_with_and_without_yes() {
-    let (running, orders) = Running::start();
+    let (running, actions) = Running::start();
     for yes in [false, true] {
         thread::scope(|scope| {
             scope.spawn(|| {
-                let reply = take(&orders, &Order::ClusterForm { yes });
+                let reply = take(&actions, &Action::ClusterForm { yes });
                 reply.done(format!("yes: {yes}"), vec!["a line".to_owned()]);
             });
-            let response = running.ask(Order::ClusterForm { yes }).0.unwrap().response;
+            let response = running.ask(Action::ClusterForm { yes }).0.unwrap().response;
             assert_eq!(response.text, format!("yes: {yes}"));
             assert_eq!(response.lines, ["a line"]);
         });
@@ -125,12 +125,12 @@ fn what_is_to_be_formed_must_be_said_whole() {
 
 #[test]
 fn a_refused_reload_is_a_failure_with_its_reasons() {
-    let (running, orders) = Running::start();
+    let (running, actions) = Running::start();
     thread::scope(|scope| {
         scope.spawn(|| {
-            take(&orders, &Order::Reload).failed("refused", vec!["ports: a problem".to_owned()]);
+            take(&actions, &Action::Reload).failed("refused", vec!["ports: a problem".to_owned()]);
         });
-        let response = running.ask(Order::Reload).0.unwrap().response;
+        let response = running.ask(Action::Reload).0.unwrap().response;
         assert_eq!((response.kind, response.exit), (ResponseKind::Failed, 1));
         assert_eq!(response.lines, ["ports: a problem"]);
     });
@@ -138,10 +138,10 @@ fn a_refused_reload_is_a_failure_with_its_reasons() {
 
 #[test]
 fn a_dropped_reply_is_a_clear_failure() {
-    let (running, orders) = Running::start();
+    let (running, actions) = Running::start();
     thread::scope(|scope| {
-        scope.spawn(|| drop(orders.recv_timeout(LONG).unwrap()));
-        let response = running.ask(Order::Reload).0.unwrap().response;
+        scope.spawn(|| drop(actions.recv_timeout(LONG).unwrap()));
+        let response = running.ask(Action::Reload).0.unwrap().response;
         assert_eq!(response.kind, ResponseKind::Failed);
         assert!(
             response.text.contains("without an answer"),
@@ -153,27 +153,27 @@ fn a_dropped_reply_is_a_clear_failure() {
 
 #[test]
 fn a_supervisor_that_has_gone_is_a_clear_failure() {
-    let (running, orders) = Running::start();
-    drop(orders);
-    let response = running.ask(Order::Reload).0.unwrap().response;
+    let (running, actions) = Running::start();
+    drop(actions);
+    let response = running.ask(Action::Reload).0.unwrap().response;
     assert_eq!(response.kind, ResponseKind::Failed);
 }
 
 #[test]
 fn stop_returns_only_when_the_lock_is_free() {
-    let (mut running, orders) = Running::start();
+    let (mut running, actions) = Running::start();
     let (socket, pid_file) = (running.socket.take(), running.pid_file.take());
     let released = std::sync::atomic::AtomicBool::new(false);
     thread::scope(|scope| {
         scope.spawn(|| {
-            let reply = take(&orders, &Order::Stop);
+            let reply = take(&actions, &Action::Stop);
             reply.done_with_exit(5, "stopped; 3 connections were cut", Vec::new());
             socket.unwrap().close(LONG);
             thread::sleep(Duration::from_millis(100));
             released.store(true, std::sync::atomic::Ordering::SeqCst);
             pid_file.unwrap().release();
         });
-        let response = running.ask(Order::Stop).0.unwrap().response;
+        let response = running.ask(Action::Stop).0.unwrap().response;
         assert!(released.load(std::sync::atomic::Ordering::SeqCst));
         assert_eq!((response.kind, response.exit), (ResponseKind::Done, 5));
     });
@@ -190,7 +190,7 @@ fn a_process_that_dies_in_a_stop_is_distinguished_from_one_that_answers() {
             drop(listener.accept().unwrap());
             drop(pid_file);
         });
-        let error = request(&[pid_path], Order::Stop.into(), &mut |_| {}).unwrap_err();
+        let error = request(&[pid_path], Action::Stop.into(), &mut |_| {}).unwrap_err();
         let text = error.to_string();
         assert!(text.contains("ended without saying how"), "{text}");
     });
@@ -202,7 +202,7 @@ fn no_process_a_stale_file_and_a_missing_socket_have_messages_of_their_own() {
     let pid_path = dir.path().join("tcpffee.pid");
     let ask = || {
         let paths = [pid_path.clone()];
-        let error = request(&paths, Order::Reload.into(), &mut |_| {}).unwrap_err();
+        let error = request(&paths, Action::Reload.into(), &mut |_| {}).unwrap_err();
         error.to_string()
     };
     assert!(ask().contains("there is no PID file"), "{}", ask());
@@ -224,14 +224,14 @@ fn no_process_a_stale_file_and_a_missing_socket_have_messages_of_their_own() {
 
 #[test]
 fn of_two_pid_paths_the_one_with_a_live_process_is_asked() {
-    let (running, orders) = Running::start();
+    let (running, actions) = Running::start();
     thread::scope(|scope| {
-        scope.spawn(|| drop(orders.recv_timeout(LONG).unwrap()));
+        scope.spawn(|| drop(actions.recv_timeout(LONG).unwrap()));
         let absent = running.pid_path.with_file_name("other.pid");
         let stale = running.pid_path.with_file_name("stale.pid");
         fs::write(&stale, "1\n").unwrap();
         let paths = [absent, stale, running.pid_path.clone()];
-        assert!(request(&paths, Order::Reload.into(), &mut |_| {}).is_ok());
+        assert!(request(&paths, Action::Reload.into(), &mut |_| {}).is_ok());
     });
 }
 
@@ -263,7 +263,7 @@ fn a_socket_path_that_is_too_long_is_a_clear_error() {
 
 #[test]
 fn nonsense_is_answered_and_harmless() {
-    let (running, orders) = Running::start();
+    let (running, actions) = Running::start();
     for request in [
         "\n",
         "{}\n",
@@ -284,7 +284,7 @@ fn nonsense_is_answered_and_harmless() {
             response.text
         );
     }
-    assert!(orders.is_empty());
+    assert!(actions.is_empty());
 }
 
 #[test]
@@ -309,12 +309,12 @@ fn an_endless_request_is_cut_off() {
 #[test]
 #[ignore = "takes long"]
 fn silent_clients_delay_nobody_and_are_bounded() {
-    let (running, orders) = Running::start();
+    let (running, actions) = Running::start();
     let silent: Vec<_> = (0..8).map(|_| running.connect()).collect();
     thread::scope(|scope| {
-        scope.spawn(|| drop(orders.recv_timeout(LONG).unwrap()));
+        scope.spawn(|| drop(actions.recv_timeout(LONG).unwrap()));
         let started = Instant::now();
-        assert!(running.ask(Order::Reload).0.is_ok());
+        assert!(running.ask(Action::Reload).0.is_ok());
         assert!(
             started.elapsed() < Duration::from_secs(4),
             "it waited for silent clients"
@@ -342,7 +342,7 @@ fn silent_clients_delay_nobody_and_are_bounded() {
 
 #[test]
 fn a_client_that_leaves_gives_its_place_back() {
-    let (running, orders) = Running::start();
+    let (running, actions) = Running::start();
     let mut held = Vec::new();
     for _ in 0..40 {
         let deadline = Instant::now() + LONG;
@@ -352,7 +352,7 @@ fn a_client_that_leaves_gives_its_place_back() {
             let mut stream = running.connect();
             // Ignore a write error, which occurs if the server has already rejected this client.
             let _ = stream.write_all(b"{\"command\":\"reload\"}\n");
-            if let Ok(event) = orders.recv_timeout(Duration::from_millis(100)) {
+            if let Ok(event) = actions.recv_timeout(Duration::from_millis(100)) {
                 held.push(event);
                 break;
             }
@@ -415,7 +415,7 @@ impl StatusSource for Fake {
 
 #[test]
 fn an_abandoned_command_delays_nobody_while_the_supervisor_is_busy() {
-    let (running, orders) = Running::start();
+    let (running, actions) = Running::start();
     running
         .socket
         .as_ref()
@@ -426,7 +426,7 @@ fn an_abandoned_command_delays_nobody_while_the_supervisor_is_busy() {
         (&stream).write_all(b"{\"command\":\"reload\"}\n").unwrap();
         stream.shutdown(Shutdown::Both).unwrap();
     }
-    let unanswered = Vec::from_iter((0..4).map(|_| take(&orders, &Order::Reload)));
+    let unanswered = Vec::from_iter((0..4).map(|_| take(&actions, &Action::Reload)));
     let response = running
         .ask(Command::Query(Query::Status))
         .0
@@ -479,26 +479,26 @@ fn status_is_answered_while_the_supervisor_is_busy() {
     );
 }
 
-fn set_status(status: Status) -> Order {
-    Order::SetStatus(StatusOrder::new(
+fn set_status(status: Status) -> Action {
+    Action::SetStatus(StatusOrder::new(
         ChosenGroups::Group("birch".to_owned()),
         status,
     ))
 }
 
 #[test]
-fn an_order_reaches_the_supervisor_as_it_was_given() {
-    let (running, orders) = Running::start();
-    for order in [
+fn an_action_reaches_the_supervisor_as_it_was_given() {
+    let (running, actions) = Running::start();
+    for action in [
         set_status(Status::Draining),
         set_status(Status::Up),
-        Order::SticksRemove {
+        Action::SticksRemove {
             key: "::1/a\\x00".to_owned(),
         },
     ] {
         thread::scope(|scope| {
-            scope.spawn(|| take(&orders, &order).done("done", Vec::new()));
-            let response = running.ask(order.clone()).0.unwrap().response;
+            scope.spawn(|| take(&actions, &action).done("done", Vec::new()));
+            let response = running.ask(action.clone()).0.unwrap().response;
             assert_eq!(response.kind, ResponseKind::Done, "{response:?}");
         });
     }
@@ -513,14 +513,14 @@ fn the_protocol_is_the_one_of_released_versions() {
         group: Some(group()),
         ..SticksQuery::default()
     }));
-    let remove = Order::SticksRemove {
+    let remove = Action::SticksRemove {
         key: "::1".to_owned(),
     };
     for (command, line) in [
-        (Order::Reload.into(), r#""reload""#),
-        (Order::Stop.into(), r#""stop""#),
+        (Action::Reload.into(), r#""reload""#),
+        (Action::Stop.into(), r#""stop""#),
         (
-            Order::ClusterForm { yes: true }.into(),
+            Action::ClusterForm { yes: true }.into(),
             r#"{"cluster_form":{"yes":true}}"#,
         ),
         (
@@ -568,7 +568,7 @@ fn a_process_that_answers_nothing_is_given_up_within_seconds() {
     let pid_path = dir.path().join("tcpffee.pid");
     let _held = PidFile::acquire(&pid_path).unwrap();
     let _listener = UnixListener::bind(socket_path(&pid_path)).unwrap();
-    for command in [Command::Query(Query::Status), Order::Stop.into()] {
+    for command in [Command::Query(Query::Status), Action::Stop.into()] {
         let error = request(
             std::slice::from_ref(&pid_path),
             command.clone(),
@@ -587,16 +587,16 @@ fn a_process_that_answers_nothing_is_given_up_within_seconds() {
 
 #[test]
 fn a_process_that_is_busy_is_waited_for() {
-    let (running, orders) = Running::start();
+    let (running, actions) = Running::start();
     thread::scope(|scope| {
         scope.spawn(|| {
-            let reply = take(&orders, &Order::Reload);
+            let reply = take(&actions, &Action::Reload);
             // Delay the result beyond `PROBE_AFTER`, so that the client checks whether the process
             // hangs and finds that it is only busy.
             thread::sleep(Duration::from_millis(2_500));
             reply.done("reloaded", Vec::new());
         });
-        let (outcome, progress) = running.ask(Order::Reload);
+        let (outcome, progress) = running.ask(Action::Reload);
         assert_eq!(outcome.unwrap().response.text, "reloaded");
         assert_eq!(progress, ["waiting: the process is busy"]);
     });

@@ -13,7 +13,7 @@ use super::{Supervisor, check_plan};
 use crate::config::access::{Access, Role};
 use crate::config::{self, Balance, ProcessSettings, ServiceSettings};
 use crate::control::Reply;
-use crate::control::order::Draft;
+use crate::control::action::Draft;
 use crate::groups::saved_groups::GroupUpdate;
 use crate::groups::{Group, GroupRegistry, SharedStatus, Status, StickId};
 use crate::net::address::Port;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use log::Level;
 
 use super::groups::{Cause, GroupManager, Process};
-use super::{ORDER_TIMEOUT, Supervisor, check_plan};
+use super::{ACTION_TIMEOUT, Supervisor, check_plan};
 use crate::config::{GroupId, ProcessSettings};
 use crate::groups::saved_groups::GroupUpdate;
 use crate::groups::{Group, Groups};
@@ -112,7 +112,7 @@ impl Supervisor {
     /// Saves the drain and disable orders that came from the cluster. If the groups' ids differ
     /// from the cluster's, also gives the groups the cluster's ids.
     pub(super) fn follow_cluster(&mut self) {
-        let _busy = self.watched.busy(ORDER_TIMEOUT);
+        let _busy = self.watched.busy(ACTION_TIMEOUT);
         let (groups, mut process) = self.groups_and_process();
         groups.follow_cluster(&mut process);
         if let Some(cluster) = self.mode.cluster() {
@@ -121,7 +121,7 @@ impl Supervisor {
     }
 
     pub(super) fn follow_verdicts(&mut self) {
-        let _busy = self.watched.busy(ORDER_TIMEOUT);
+        let _busy = self.watched.busy(ACTION_TIMEOUT);
         let process = RunningProcess {
             proxy: &mut self.proxy,
             health: &self.health,
@@ -134,7 +134,7 @@ impl Supervisor {
     /// Applies new `discover` results, publishes DNS warnings, and saves the server addresses in
     /// use.
     pub(super) fn poll_groups(&mut self) {
-        let (before, _busy) = (self.proxy.generation(), self.watched.busy(ORDER_TIMEOUT));
+        let (before, _busy) = (self.proxy.generation(), self.watched.busy(ACTION_TIMEOUT));
         let (groups, mut process) = self.groups_and_process();
         if groups.discover(&mut process) {
             self.report_discovered(&before.groups);

@@ -11,7 +11,7 @@ use crate::config::{
     ProcessSettings, Protocol, checked_ports, show_ports,
 };
 use crate::control::Reply;
-use crate::control::order::Draft;
+use crate::control::action::Draft;
 use crate::groups::saved_groups::Renumbering;
 use crate::proxy::generation::Generation;
 use crate::util::counted;

@@ -17,7 +17,7 @@ use super::systemd::{STEP_TIMEOUT, ServiceManager};
 use super::upgrade::{OldProcess, Program, TakeOverError};
 use super::{Supervisor, look_up_names};
 use crate::config::{Environment, ProcessSettings, ServiceSettings};
-use crate::control::order::PendingOrder;
+use crate::control::action::PendingAction;
 use crate::control::pid_file::{PidFile, PidFileError};
 use crate::control::{ControlError, ControlSocket};
 use crate::groups::Group;
@@ -55,7 +55,7 @@ pub(crate) struct Launch {
     /// The connection to systemd, which is notified of the start, the stop and every reload.
     pub service_manager: ServiceManager,
     /// The sending end of the supervisor's command queue, for use by the control socket.
-    pub orders: Sender<PendingOrder>,
+    pub actions: Sender<PendingAction>,
     /// The executable that an upgrade starts. `None` if this process cannot be upgraded.
     pub program: Option<Program>,
 }
@@ -124,7 +124,7 @@ impl Supervisor {
     fn start_cold(mut start: Launch) -> Result<Supervisor, StartError> {
         let (config, environment) = (&mut start.config, &start.environment);
         let pid_file = PidFile::acquire(environment.pid_path())?;
-        let control = ControlSocket::listen(&pid_file, start.orders.clone())?;
+        let control = ControlSocket::listen(&pid_file, start.actions.clone())?;
         let progress = start.service_manager.extend_timeout(STEP_TIMEOUT);
 
         progress.step("starting: looking up host names");
@@ -157,7 +157,7 @@ impl Supervisor {
 
         // First do every step that can fail, while the old process can still carry on.
         let mut pid_file = old.pid_file(environment.pid_path())?;
-        let control = ControlSocket::listen_beside(&pid_file, start.orders.clone())?;
+        let control = ControlSocket::listen_beside(&pid_file, start.actions.clone())?;
         let saved_groups = SavedGroups::read(&environment.stick_table_save_path);
         let names = Names::new(config, &saved_groups);
         old.look_up_names(&names.resolver, config)?;

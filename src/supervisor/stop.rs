@@ -13,7 +13,7 @@ use crossbeam_channel::{Receiver, RecvTimeoutError, after};
 use super::Supervisor;
 use super::mode::Mode;
 use super::systemd::{EXTEND_EVERY, STEP_TIMEOUT};
-use crate::control::order::{Order, PendingOrder};
+use crate::control::action::{Action, PendingAction};
 use crate::control::{self, EXIT_CONNECTIONS_CUT, Reply};
 use crate::proxy::End;
 use crate::util::event_log::EventKind;
@@ -33,11 +33,11 @@ impl Supervisor {
     /// Stops the process. First moves the connections to another node if this node has a virtual IP
     /// in `movable_addresses`. After `shutdown_delay`, refuses new clients, gives open connections
     /// `shutdown_grace` to end, and saves the state. Returns the exit code.
-    pub(super) fn stop(mut self, reply: Reply, orders: Receiver<PendingOrder>) -> u8 {
+    pub(super) fn stop(mut self, reply: Reply, actions: Receiver<PendingAction>) -> u8 {
         // A further command or signal ends the wait for a node that can take the connections.
-        self.evacuate_before_stop(&reply, || orders.is_empty());
+        self.evacuate_before_stop(&reply, || actions.is_empty());
         let mut replies = vec![reply];
-        let grace = match self.serve_through_delay(&orders, &mut replies) {
+        let grace = match self.serve_through_delay(&actions, &mut replies) {
             ControlFlow::Continue(()) => self.proxy.generation().config.shutdown_grace,
             ControlFlow::Break(()) => Duration::ZERO,
         };
@@ -53,7 +53,7 @@ impl Supervisor {
             &replies,
         );
         let unreachable = Arc::new(AtomicU64::new(0));
-        let all_ended = self.await_connections(grace, &orders, &mut replies, &unreachable);
+        let all_ended = self.await_connections(grace, &actions, &mut replies, &unreachable);
         // Exempt the supervisor from the watchdog, because its loop has ended. Each remaining step
         // has its own time limit.
         let _busy = self.watched.busy(Duration::MAX);
@@ -111,7 +111,7 @@ impl Supervisor {
             reply.done_with_exit(exit, text.clone(), Vec::new());
         }
         // Drop the commands that came too late, so that their senders get an error.
-        drop(orders);
+        drop(actions);
         self.control.close(LAST_RESPONSES_TIMEOUT);
         self.pid_file.release();
         exit
@@ -120,7 +120,7 @@ impl Supervisor {
     /// Reports "not ready", and keeps serving for `shutdown_delay`. Returns `Break` at a second stop signal.
     fn serve_through_delay(
         &mut self,
-        orders: &Receiver<PendingOrder>,
+        actions: &Receiver<PendingAction>,
         replies: &mut Vec<Reply>,
     ) -> ControlFlow<()> {
         let delay = self.proxy.generation().config.shutdown_delay;
@@ -137,7 +137,7 @@ impl Supervisor {
         );
         let _extension = self.service_manager.extend_timeout(delay);
         let deadline = after(delay);
-        while let Some(pending) = self.await_order(orders, &deadline) {
+        while let Some(pending) = self.await_action(actions, &deadline) {
             answer_while_stopping(pending, replies)?;
         }
         ControlFlow::Continue(())
@@ -160,7 +160,7 @@ impl Supervisor {
     fn await_connections(
         &self,
         grace: Duration,
-        orders: &Receiver<PendingOrder>,
+        actions: &Receiver<PendingAction>,
         replies: &mut Vec<Reply>,
         unreachable: &Arc<AtomicU64>,
     ) -> bool {
@@ -181,7 +181,7 @@ impl Supervisor {
                 next_look = now + ADDRESS_POLL;
                 self.proxy.cut_unreachable(unreachable);
             }
-            match orders.recv_timeout(POLL) {
+            match actions.recv_timeout(POLL) {
                 Ok(pending) => {
                     if answer_while_stopping(pending, replies).is_break() {
                         return false;
@@ -240,15 +240,15 @@ impl Supervisor {
 
 /// Refuses a command, or adds a further `tcpffee stop` to `replies`. Returns `Break` for a second stop signal.
 fn answer_while_stopping(
-    PendingOrder { order, reply }: PendingOrder,
+    PendingAction { action, reply }: PendingAction,
     replies: &mut Vec<Reply>,
 ) -> ControlFlow<()> {
-    match order {
-        Order::Stop if reply.is_from_signal() => {
+    match action {
+        Action::Stop if reply.is_from_signal() => {
             log::warn!("second signal to stop: ending at once");
             return ControlFlow::Break(());
         }
-        Order::Stop => replies.push(reply),
+        Action::Stop => replies.push(reply),
         _ => reply.failed("the process is stopping", Vec::new()),
     }
     ControlFlow::Continue(())

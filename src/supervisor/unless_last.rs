@@ -1,7 +1,7 @@
 //! The test of `tcpffee drain --unless-last`, which drains groups only if other groups can take their
 //! new clients.
 //!
-//! The test and the drain are one order, and the supervisor carries out one order at a time. So two
+//! The test and the drain are one action, and the supervisor carries out one action at a time. So two
 //! such commands on one node cannot each count on the group that the other one drains.
 
 use std::collections::{BTreeSet, HashSet};

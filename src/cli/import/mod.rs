@@ -16,8 +16,8 @@ use serde::de::DeserializeOwned;
 use super::client::{Failure, RunningProcess};
 use super::output::Progress;
 use crate::config::{StateDir, decode_text};
+use crate::control::action::Action;
 use crate::control::import::{CheckedLine, ImportStep, Tally};
-use crate::control::order::Order;
 use crate::control::stick_line::StickLine;
 
 /// The maximum size of the input, which is enough for ten million sticks.
@@ -70,7 +70,7 @@ pub(crate) fn import(state: &StateDir, import: &Import) -> ExitCode {
         input.check(&process, &mut progress)?;
         input.keep_latest();
         input.apply(&process, &mut progress)?;
-        process.order(Order::SticksImport(ImportStep::Finish(input.tally)).into())
+        process.run(Action::SticksImport(ImportStep::Finish(input.tally)).into())
     });
     result.unwrap_or_else(|failure| failure.print())
 }
@@ -138,7 +138,7 @@ fn check_size(bytes: u64) -> io::Result<()> {
 }
 
 fn ask<T: DeserializeOwned>(process: &RunningProcess, step: ImportStep) -> Result<T, Failure> {
-    process.ask(Order::SticksImport(step))
+    process.ask(Action::SticksImport(step))
 }
 
 impl Input {

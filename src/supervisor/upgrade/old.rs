@@ -19,7 +19,7 @@ use super::{
     OLDEST_RELEASE, Process, VERSION, fixed_settings, is_before,
 };
 use crate::cluster::side_link::out_of_order;
-use crate::control::order::{Order, PendingOrder};
+use crate::control::action::{Action, PendingAction};
 use crate::control::{
     self, ControlSocket, EXIT_FAILED, EXIT_NEEDS_RESTART, EXIT_UPGRADE_FAILED, Reply, ResponseKind,
 };
@@ -40,8 +40,8 @@ const PAUSED_TIMEOUT: Duration = Duration::from_secs(3);
 const START_TIMEOUT: Duration = Duration::from_secs(40);
 /// How long the old process waits, after an upgrade, for clients that are still connected to its
 /// control socket to send their commands.
-const LAST_ORDERS_TIMEOUT: Duration = Duration::from_secs(5);
-const LAST_ORDERS_POLL: Duration = Duration::from_millis(5);
+const LAST_ACTIONS_TIMEOUT: Duration = Duration::from_secs(5);
+const LAST_ACTIONS_POLL: Duration = Duration::from_millis(5);
 
 /// The versions of stick commands and snapshots, each with the first release that reads it.
 const STICK_FORMATS: [(u16, &str); 3] = [(3, "0.2.0"), (4, "0.3.0"), (5, "0.4.0")];
@@ -321,7 +321,7 @@ impl Supervisor {
         mut self,
         upgrade: Committed,
         reply: Reply,
-        orders: Receiver<PendingOrder>,
+        actions: Receiver<PendingAction>,
     ) -> u8 {
         let Committed {
             channel,
@@ -381,7 +381,7 @@ impl Supervisor {
                 EXIT_FAILED
             }
         };
-        if forward_orders(&orders, &self.control, &new, pid_path) {
+        if forward_actions(&actions, &self.control, &new, pid_path) {
             await_stop(&new, &self.service_manager, stop_time);
         }
         exit
@@ -413,29 +413,29 @@ fn await_stop(new: &OtherProcess, service_manager: &ServiceManager, stop_time: D
 
 /// Forwards to the new process the signals and commands that arrived during the upgrade. Returns
 /// whether a stop signal was among them.
-fn forward_orders(
-    orders: &Receiver<PendingOrder>,
+fn forward_actions(
+    actions: &Receiver<PendingAction>,
     control: &ControlSocket,
     new: &OtherProcess,
     pid_path: PathBuf,
 ) -> bool {
     let mut is_stopping = false;
     let pid_paths = [pid_path];
-    let mut deadline = Instant::now() + LAST_ORDERS_TIMEOUT;
-    while !orders.is_empty() || (control.has_clients() && Instant::now() < deadline) {
-        let Ok(PendingOrder { order, reply }) = orders.recv_timeout(LAST_ORDERS_POLL) else {
+    let mut deadline = Instant::now() + LAST_ACTIONS_TIMEOUT;
+    while !actions.is_empty() || (control.has_clients() && Instant::now() < deadline) {
+        let Ok(PendingAction { action, reply }) = actions.recv_timeout(LAST_ACTIONS_POLL) else {
             continue;
         };
         if reply.is_from_signal() {
-            is_stopping |= order == Order::Stop;
-            new.signal(if order == Order::Stop {
+            is_stopping |= action == Action::Stop;
+            new.signal(if action == Action::Stop {
                 Signal::TERM
             } else {
                 Signal::USR1
             });
             continue;
         }
-        let outcome = control::client::request(&pid_paths, order.into(), &mut |it| {
+        let outcome = control::client::request(&pid_paths, action.into(), &mut |it| {
             reply.progress(&*it.text)
         });
         match outcome.map(|outcome| outcome.response) {
@@ -448,7 +448,7 @@ fn forward_orders(
             Ok(it) => reply.failed_with_exit(it.exit, it.text, it.lines),
             Err(error) => reply.failed(error.to_string(), Vec::new()),
         }
-        deadline = Instant::now() + LAST_ORDERS_TIMEOUT;
+        deadline = Instant::now() + LAST_ACTIONS_TIMEOUT;
     }
     is_stopping
 }
