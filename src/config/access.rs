@@ -27,6 +27,14 @@ pub(crate) enum Rejection {
     NotInAllow,
 }
 
+/// How much of a network a service rejects.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Extent {
+    Whole,
+    /// Some addresses. Several entries together may still cover all of them.
+    Part,
+}
+
 /// The networks of one setting, with a part for each of its files. The parts are not merged, so that
 /// services with different settings can share one file. No part is empty.
 #[derive(Debug)]
@@ -120,6 +128,46 @@ impl Access {
         };
         let entry = parts.0.iter().find_map(|it| it.sorted.widest_with(ip))?;
         Some(format!("{key} has {entry}"))
+    }
+
+    /// Returns how much of `network` is rejected, with a sentence that says why. Returns `None` if all
+    /// its clients are accepted.
+    pub fn explain_network(&self, network: &IpNetwork) -> Option<(Extent, String)> {
+        let except = &self.deny_file_except;
+        let denied = [("deny", &self.deny), ("deny_file", &self.deny_file)];
+        let allowed = [("allow", &self.allow), ("allow_file", &self.allow_file)];
+        if self.denies(network) {
+            let (key, parts) = denied.into_iter().find(|it| it.1.covers(network))?;
+            let entry = parts
+                .0
+                .iter()
+                .filter_map(|it| it.sorted.widest_with(network.address));
+            let entry = entry.min_by_key(|it| it.prefix)?;
+            return Some((Extent::Whole, format!("{key} has {entry}")));
+        }
+        if !self.allows_all() && !allowed.iter().any(|it| it.1.covers(network)) {
+            let part = allowed.into_iter().find_map(|(key, parts)| {
+                let entry = parts.networks().find(|it| network.covers(it))?;
+                Some((
+                    Extent::Part,
+                    format!("{key} has only parts of this network, such as {entry}"),
+                ))
+            });
+            let none = "no entry of allow or allow_file has an address of this network";
+            return part.or_else(|| Some((Extent::Whole, none.to_owned())));
+        }
+        let why = if let Some(entry) = self.deny.networks().find(|it| network.covers(it)) {
+            format!("deny has parts of this network, such as {entry}")
+        } else if !self.deny_file.overlaps(network) || except.covers(network) {
+            return None;
+        } else if self.deny_file.covers(network) {
+            "deny_file has this network, and deny_file_except has only parts of it".to_owned()
+        } else {
+            let applies = |it: &&IpNetwork| network.covers(it) && !except.covers(it);
+            let entry = self.deny_file.networks().find(applies)?;
+            format!("deny_file has parts of this network, such as {entry}")
+        };
+        Some((Extent::Part, why))
     }
 
     fn allows_all(&self) -> bool {

@@ -3,6 +3,7 @@
 use super::forecast::{Forecast, Forecaster};
 use super::question::Question;
 use super::{Explanation, Outcome, ServiceExplanation};
+use crate::config::access::{Access, Extent};
 use crate::config::{IpNetwork, ServiceSettings};
 use crate::net::address::Port;
 use crate::proxy::End;
@@ -43,27 +44,12 @@ pub(super) fn explain_network(question: &Question<'_>, network: IpNetwork) -> Ex
 /// Returns why `allow`, `deny` or their files keep clients of `network` out of the service. The
 /// outcome is `Refused` if that holds for all of them, and `Doubtful` if it may hold for only some.
 pub(super) fn obstacle(service: &ServiceSettings, network: IpNetwork) -> Option<(Outcome, String)> {
-    let (allow, deny) = (service.allowed(), service.denied());
-    let has_all = |it: &(_, &IpNetwork)| it.1.covers(&network);
-    let has_part = |it: &(_, &IpNetwork)| network.covers(it.1);
-    if let Some((key, entry)) = deny.networks().find(has_all) {
-        return Some((Outcome::Refused, format!("{key} has {entry}")));
-    }
-    if !allow.is_empty() && !allow.networks().any(|it| has_all(&it)) {
-        return Some(match allow.networks().find(has_part) {
-            Some((key, entry)) => (
-                Outcome::Doubtful,
-                format!("{key} has only parts of this network, such as {entry}"),
-            ),
-            None => (
-                Outcome::Refused,
-                "no entry of allow or allow_file has an address of this network".to_owned(),
-            ),
-        });
-    }
-    let (key, entry) = deny.networks().find(has_part)?;
-    let why = format!("{key} has parts of this network, such as {entry}");
-    Some((Outcome::Doubtful, why))
+    let (extent, why) = Access::of(service).explain_network(&network)?;
+    let outcome = match extent {
+        Extent::Whole => Outcome::Refused,
+        Extent::Part => Outcome::Doubtful,
+    };
+    Some((outcome, why))
 }
 
 impl Forecaster<'_> {
@@ -99,5 +85,29 @@ fn a_network_is_refused_wholly_partly_or_not_at_all() {
         let network = crate::config::network("10.1.0.0/16").unwrap();
         let found = obstacle(crate::config::valid(&text).top_level(), network);
         assert_eq!(found.map(|it| it.0), expected, "{lists}");
+    }
+}
+
+#[test]
+fn deny_file_except_exempts_a_network_wholly_or_in_part() {
+    let (all, some) = (Some(Outcome::Refused), Some(Outcome::Doubtful));
+    let file = tempfile::NamedTempFile::new().unwrap();
+    for (listed, except, expected) in [
+        ("10.0.0.0/8", "10.2.0.0/16", all),
+        ("10.0.0.0/8", "10.1.2.0/24", some),
+        ("10.0.0.0/8", "10.1.0.0/16", None),
+        ("10.1.2.3", "10.1.3.0/24", some),
+        ("10.1.2.3", "10.1.2.0/24", None),
+        ("10.2.0.0/16", "10.1.2.0/24", None),
+    ] {
+        std::fs::write(&file, listed).unwrap();
+        let lists = format!(
+            "deny_file = {:?}\ndeny_file_except = '{except}'",
+            file.path()
+        );
+        let text = format!("ports = 1\nexpiration = 9\nservers = '192.0.2.1'\n{lists}");
+        let network = crate::config::network("10.1.0.0/16").unwrap();
+        let found = obstacle(crate::config::valid(&text).top_level(), network);
+        assert_eq!(found.map(|it| it.0), expected, "{listed} except {except}");
     }
 }
