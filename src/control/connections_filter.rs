@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::chosen_groups::ChosenGroups;
 use super::{address_filter, address_or_network};
 use crate::config::canonical;
-use crate::proxy::{Selection, View};
+use crate::proxy::{SelectError, Selection, View};
 
 /// The selected connections match all options that are given. An older process refuses an option
 /// that it does not know.
@@ -44,8 +44,13 @@ impl ConnectionsFilter {
     ///
     /// # Errors
     /// The group or service is unknown, or the host has neither a group nor a connection.
-    pub(crate) fn selection(&self, proxy: &View) -> Result<Selection, String> {
-        let address = self.ip.as_deref().map(address_filter).transpose()?;
+    pub(crate) fn selection(&self, proxy: &View) -> Result<Selection, SelectError> {
+        let address = self
+            .ip
+            .as_deref()
+            .map(address_filter)
+            .transpose()
+            .map_err(SelectError::Name)?;
         let of_group = self.group.as_deref().map(|it| proxy.select_group(it));
         let machine = self.host.as_ref().and_then(ChosenGroups::machine);
         let service = self.service.as_deref().map(|it| proxy.select_service(it));

@@ -81,25 +81,32 @@ pub(crate) struct OpenSession {
 #[error("a worker is too busy to answer; try again")]
 pub(crate) struct WorkerBusy;
 
+/// The reason why a group, machine or service cannot be turned into a [`Selection`].
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum SelectError {
+    /// The name is unknown or ambiguous.
+    #[error("{0}")]
+    Name(String),
+    #[error(transparent)]
+    Busy(#[from] WorkerBusy),
+}
+
 impl View {
     /// Selects the sessions of the configured or removed group with this id or name.
     ///
     /// # Errors
     /// There is no such group, several groups have the name, or the removed group has no sessions.
-    pub(crate) fn select_group(&self, wanted: &str) -> Result<Selection, String> {
+    pub(crate) fn select_group(&self, wanted: &str) -> Result<Selection, SelectError> {
         let groups = &self.generation().groups;
-        let in_use = || {
-            self.sessions_by_group(&Selection::default())
-                .map_err(|busy| busy.to_string())
-        };
-        let ids = match groups.resolve(wanted)? {
+        let in_use = || self.sessions_by_group(&Selection::default());
+        let ids = match groups.resolve(wanted).map_err(SelectError::Name)? {
             Named::Configured(group) => {
                 let full_name = group.settings.full_name().unwrap_or_default();
                 let is_short = wanted != full_name && wanted.parse::<u32>().is_err();
                 if is_short && in_use()?.keys().any(|&id| groups.name_of(id).is_none()) {
-                    return Err(format!(
+                    return Err(SelectError::Name(format!(
                         "{wanted:?} may also mean a removed group; for the configured one, use {full_name}"
-                    ));
+                    )));
                 }
                 vec![group.stick_id]
             }
@@ -112,7 +119,7 @@ impl View {
             Named::Unknown => Vec::new(),
         };
         if ids.is_empty() {
-            return Err(groups.why_missing(wanted));
+            return Err(SelectError::Name(groups.why_missing(wanted)));
         }
         Ok(Selection {
             groups: Some(ids),
@@ -125,18 +132,17 @@ impl View {
     ///
     /// # Errors
     /// The machine has neither a group nor a session.
-    pub(crate) fn select_machine(&self, mut machine: Machine) -> Result<Machine, String> {
+    pub(crate) fn select_machine(&self, mut machine: Machine) -> Result<Machine, SelectError> {
         let groups = &self.generation().groups;
         machine.add_addresses_from(groups);
         let selection = Selection {
             machine: Some(machine.clone()),
             ..Selection::default()
         };
-        let count = || self.count_sessions(&selection, false);
-        if groups.at(&machine).next().is_none() && count().map_err(|it| it.to_string())? == 0 {
+        if groups.at(&machine).next().is_none() && self.count_sessions(&selection, false)? == 0 {
             let why = "no group has a target at that host, and no connection leads there; \
                        `tcpffee status --all` lists the groups";
-            return Err(why.to_owned());
+            return Err(SelectError::Name(why.to_owned()));
         }
         Ok(machine)
     }
@@ -145,16 +151,18 @@ impl View {
     ///
     /// # Errors
     /// The service is not configured, and has no sessions.
-    pub(crate) fn select_service(&self, name: &str) -> Result<ServiceId, String> {
+    pub(crate) fn select_service(&self, name: &str) -> Result<ServiceId, SelectError> {
         let (config, id) = (&self.generation().config, ServiceId::of(name));
         let selection = Selection {
             services: Some(vec![id]),
             ..Selection::default()
         };
-        let count = || self.count_sessions(&selection, false);
-        if config.service(id).is_none() && count().map_err(|it| it.to_string())? == 0 {
+        if config.service(id).is_none() && self.count_sessions(&selection, false)? == 0 {
             let names = config.services.iter().filter_map(|it| it.name.as_deref());
-            return Err(no_such_service(name, &Vec::from_iter(names)));
+            return Err(SelectError::Name(no_such_service(
+                name,
+                &Vec::from_iter(names),
+            )));
         }
         Ok(id)
     }

@@ -72,7 +72,9 @@ impl Statistics {
         filter: &ConnectionsFilter,
         after: Option<&str>,
     ) -> Result<impl serde::Serialize, String> {
-        let selection = filter.selection(&self.sources.proxy)?;
+        let selection = filter
+            .selection(&self.sources.proxy)
+            .map_err(|it| it.to_string())?;
         let after = after.map(cursor).transpose()?;
         let page = self.connections_page(&selection, after, ENTRIES_PER_PAGE);
         page.map_err(|busy| busy.to_string())

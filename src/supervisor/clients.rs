@@ -17,9 +17,13 @@ use crate::util::counted;
 impl Supervisor {
     pub(super) fn close_connections(&self, filter: &ConnectionsFilter) -> Result<Report, String> {
         if *filter == ConnectionsFilter::default() {
-            return Err("name the connections by --ip, --group, --host or --source".to_owned());
+            return Err(
+                "name the connections by --ip, --group, --service, --host or --source".to_owned(),
+            );
         }
-        let selection = filter.selection(&self.proxy.view())?;
+        let selection = filter
+            .selection(&self.proxy.view())
+            .map_err(|it| it.to_string())?;
         let closed = self.proxy.view().count_sessions(&selection, true);
         let closed = closed.map_err(|busy| busy.to_string())?;
         let text = format!("{} closed", counted(closed, "connection"));

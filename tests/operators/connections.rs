@@ -306,6 +306,7 @@ fn a_service_selects_its_connections_even_after_its_removal() {
     let [of_top_level, first, second, of_web] = [(0, 5280), (0, 5281), (1, 5281), (0, 5282)]
         .map(|(client, port)| scene.open(client, port, b"").1);
     assert_eq!(listed(&scene, "--service mail").len(), 2);
+    assert_eq!(scene.list("connections?service=mail").len(), 2);
     let client = scene.block.client(0);
     scene.command(&format!("connections close --service mail --ip {client}"));
     assert_reset(&first);

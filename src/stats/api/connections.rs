@@ -10,7 +10,7 @@ use super::stick_table::parse_cursor;
 use super::{Statistics, seconds};
 use crate::config::{GroupId, canonical};
 use crate::groups::Machine;
-use crate::proxy::{OpenSession, Selection, View, WorkerBusy};
+use crate::proxy::{OpenSession, SelectError, Selection, View, WorkerBusy};
 use crate::stats::request::{Query, Request};
 use crate::stats::response::Response;
 #[cfg(test)]
@@ -30,6 +30,8 @@ use crate::stick_table::{AddressFilter, Cursor};
             description = "`next` of the previous page"),
         ("group" = Option<String>, Query,
             description = "Only connections of the group with this id or name"),
+        ("service" = Option<String>, Query,
+            description = "Only connections of the service with this name"),
         ("ip" = Option<String>, Query,
             description = "Only connections from this address or network (`192.0.2.0/24`)"),
         ("host" = Option<String>, Query,
@@ -44,6 +46,7 @@ pub(in crate::stats) fn connections(request: &Request<'_>) -> Result<Response, R
     let group = query.take("group", |it| request.statistics.group_id(it))?;
     let generation = statistics.sources.proxy.generation();
     let host = query.take("host", |it| Ok(machine(it)))?;
+    let service = query.take("service", |it| Ok(it.to_owned()))?;
     let mut selection = Selection {
         address: query.take("ip", AddressFilter::parse)?,
         groups: group.map(|id| vec![generation.groups.stick_id_for(GroupId(id))]),
@@ -52,10 +55,9 @@ pub(in crate::stats) fn connections(request: &Request<'_>) -> Result<Response, R
     };
     query.finish()?;
     let machine = host.map(|it| statistics.sources.proxy.select_machine(it));
-    selection.machine = machine.transpose().map_err(|why| {
-        let is_busy = why == WorkerBusy.to_string();
-        Response::problem(if is_busy { 503 } else { 400 }, why)
-    })?;
+    selection.machine = machine.transpose().map_err(refusal)?;
+    let service = service.map(|it| statistics.sources.proxy.select_service(&it));
+    selection.services = service.transpose().map_err(refusal)?.map(|id| vec![id]);
     // A removed group is known for as long as it has connections.
     if let Some(id) = group.filter(|_| after.is_none())
         && let Err(unknown) = generation.groups.find(&id.to_string())
@@ -88,6 +90,14 @@ fn machine(host: &str) -> Machine {
 fn parse_source(text: &str) -> Result<SocketAddr, String> {
     let expected = "an address with a port, such as 10.0.0.1:33258 or [2001:db8::1]:33258";
     text.parse().map(canonical).map_err(|_| expected.to_owned())
+}
+
+fn refusal(error: SelectError) -> Response {
+    let status = match error {
+        SelectError::Name(_) => 400,
+        SelectError::Busy(_) => 503,
+    };
+    Response::problem(status, error.to_string())
 }
 
 /// One page of this node's open connections and UDP sessions.
