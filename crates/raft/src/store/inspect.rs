@@ -4,34 +4,28 @@
 use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::path::Path;
-use std::sync::Arc;
 
 use rustix::fs::{Access, AtFlags, CWD, accessat};
 
 use super::files::{Files, OpenFile, SystemFiles};
 use super::{Limits, Store, StoreError};
 use crate::durable::{Identity, Recovered};
-use crate::entry::Payload;
 use crate::ids::{NodeId, StoreId};
-use crate::membership::Membership;
 
 /// Checks that the store in `folder`, if there is one, can be opened. This changes nothing and
 /// takes no lock, so the store's node may be running.
 ///
-/// Returns the newest membership in the store, if there is one and it could be read.
-///
 /// # Errors
 /// Returns the error with which [`Store::open`], or reading the newest snapshot, would fail.
-pub fn inspect(folder: &Path, node: NodeId) -> Result<Option<Arc<Membership>>, StoreError> {
-    let first = match read(folder, node) {
-        Ok(membership) => return Ok(membership),
-        Err(error) => error,
+pub fn inspect(folder: &Path, node: NodeId) -> Result<(), StoreError> {
+    let Err(first) = read(folder, node) else {
+        return Ok(());
     };
     // Report an error only if a second attempt fails identically. Files that a running node is
     // writing can look damaged, but not twice at the same place.
     match read(folder, node) {
         Err(second) if second.to_string() == first.to_string() => Err(second),
-        second => Ok(second.ok().flatten()),
+        _ => Ok(()),
     }
 }
 
@@ -44,19 +38,14 @@ pub(crate) fn open_dry_run(
     Store::open(DryRun, folder, node, Limits::default(), StoreId(0))
 }
 
-fn read(folder: &Path, node: NodeId) -> Result<Option<Arc<Membership>>, StoreError> {
+fn read(folder: &Path, node: NodeId) -> Result<(), StoreError> {
     let (store, _, recovered) = open_dry_run(folder, node)?;
     if let Some(meta) = &recovered.snapshot {
         let mut snapshot = store.snapshots.open(meta.last)?;
         io::copy(&mut snapshot, &mut io::sink())
             .map_err(StoreError::io("read the snapshot in", folder))?;
     }
-    let mut entries = recovered.entries.into_iter().rev();
-    let newest = entries.find_map(|entry| match entry.payload {
-        Payload::Membership(membership) => Some(membership),
-        _ => None,
-    });
-    Ok(newest.or(recovered.snapshot.map(|it| it.membership)))
+    Ok(())
 }
 
 #[derive(Clone, Copy)]
