@@ -218,3 +218,30 @@ fn compare(path: &Path, environment: &Environment, running: &ProcessSettings) ->
         path.display()
     ))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::groups::{GroupRegistry, SharedStatus};
+
+    #[test]
+    fn requests_wait_for_a_hanging_check_only_in_its_first_250_ms() {
+        let config = config::valid("ports = 1\nexpiration = 9\nservers = '192.0.2.1'");
+        let (registry, up) = (GroupRegistry::new(1), |_| Arc::new(SharedStatus::up()));
+        let generation = Arc::new(Generation::new(1, config, &registry, &up, &|_| Vec::new()));
+        let watch = FileWatch::default();
+        let began = Instant::now();
+        // No thread carries out this check, so it never ends.
+        *watch.shared.state.locked() = State {
+            warning: Some("the last result".to_owned()),
+            checking_since: Some(began),
+            ..State::default()
+        };
+        // If each of these requests waited, they would take 100 s.
+        for _ in 0..400 {
+            let warning = watch.warning(Path::new("unused"), Arc::clone(&generation));
+            assert_eq!(warning.as_deref(), Some("the last result"));
+            assert!((250..20_000).contains(&began.elapsed().as_millis()));
+        }
+    }
+}

@@ -38,6 +38,15 @@ fn nodes_go_by_their_hosts_and_answers_say_what_is_local() {
     says(&cluster, "reload --dry-run", "0 of 1 client");
     says(&cluster, "status", "connected; witness");
     expect(cluster.node(3).process(), &explain, 1, &["is a witness"]);
+    // A witness without lists may run the proxies' cron job.
+    for (node, code, text) in [(1, 1, "no allow_file"), (3, 0, "nothing has changed")] {
+        expect(
+            cluster.node(node).process(),
+            "reload --lists",
+            code,
+            &[text],
+        );
+    }
     assert!(
         cluster
             .node(3)
