@@ -72,6 +72,7 @@ fn measure(is_ipv6: bool) {
     let mut text = fleet
         .settings
         .clone()
+        .ports(&[PORT])
         .set("deny_file", path(&blocked))
         .text();
     for port in (1..=SERVICES).map(|it| PORT + it) {
