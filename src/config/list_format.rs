@@ -88,8 +88,12 @@ fn quote(number: u32, entry: &str, why: &BadLine) -> String {
 
 /// Sorts the networks, and removes repeated ones. Fails if too many remain.
 fn sort_and_count(networks: &mut Vec<IpNetwork>) -> Result<(), String> {
-    // This is the order of `IpNetwork` itself, but integers are faster to compare.
-    networks.sort_unstable_by_key(|it| (it.address.is_ipv6(), bits(it.address), it.prefix));
+    // These steps give the order of `IpNetwork` itself, in about half the time of one sort by all fields.
+    networks.sort_unstable_by_key(|it| bits(it.address));
+    networks.sort_by_key(|it| it.address.is_ipv6());
+    for same_address in networks.chunk_by_mut(|a, b| a.address == b.address) {
+        same_address.sort_unstable();
+    }
     networks.dedup();
     if networks.len() > MAX_LIST_NETWORKS {
         return Err(format!(
@@ -103,4 +107,19 @@ fn sort_and_count(networks: &mut Vec<IpNetwork>) -> Result<(), String> {
 /// start of each part, and DOS programs end a file with Ctrl-Z.
 fn is_padding(character: char) -> bool {
     character.is_whitespace() || [BYTE_ORDER_MARK, '\u{200b}', '\u{1a}'].contains(&character)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn networks_are_sorted_by_family_address_and_prefix_and_listed_once() {
+        let sorted =
+            "0.0.0.0/0 0.0.0.1/32 10.0.0.0/8 10.0.0.0/16 ::/0 ::1/128 2001:db8::/32 2001:db8::/48";
+        let lines = Vec::from_iter(sorted.split(' ').rev().chain(sorted.split(' ')));
+        let networks = parse(&lines.join("\n")).unwrap();
+        assert!(networks.is_sorted());
+        assert_eq!(joined(networks), sorted.replace(' ', ", "));
+    }
 }

@@ -84,6 +84,8 @@ pub(crate) fn decode(bytes: Vec<u8>) -> Result<String, EncodingError> {
 pub(super) fn decode_lossy(bytes: Vec<u8>) -> Result<String, EncodingError> {
     match bytes.as_slice() {
         [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [0, ..] | [_, 0, ..] => decode(bytes),
+        // Testing the bytes is much faster than searching them for characters to replace.
+        _ if str::from_utf8(&bytes).is_ok() => decode(bytes),
         _ => decode(String::from_utf8_lossy_owned(bytes).into_bytes()),
     }
 }
