@@ -70,7 +70,7 @@ impl Supervisor {
                 self.statistics.note_reload(Ok(&changes));
                 let labelled = |warning: String| format!("warning: {warning}");
                 let warnings = Vec::from_iter(renumbering.warnings.into_iter().map(labelled));
-                // Of the file's warnings, the event has only those about services without servers.
+                // The event omits the file's warnings, except those about services without servers.
                 let empty = generation.config.warnings_without_servers();
                 let empty = Vec::from_iter(empty.map(labelled));
                 let event = [&changes[..], &empty, &warnings, &orders].concat();

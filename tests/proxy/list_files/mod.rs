@@ -1,4 +1,4 @@
-//! The files of `allow_file` and `deny_file`: whom they reject, and how they are checked and updated.
+//! The files of `allow_file` and `deny_file`: which clients they reject, and how they are checked and updated.
 
 #![allow(clippy::unwrap_used, reason = "in a test it is an assertion")]
 
