@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use super::burst::{Connection, burst};
 use super::config::PORTS;
@@ -12,8 +12,8 @@ use super::{ConnectionResult, Random, Timeline, network};
 use crate::host::Host;
 use crate::scaled;
 
-/// The longest time that a connection is held. On a busy machine, a client's next burst can come later
-/// than the end of a node's `shutdown_grace`.
+/// A held connection is closed after this time. On a busy machine, its client's next burst can come
+/// later than the end of a node's `shutdown_grace`.
 const MAX_HOLD: Duration = Duration::from_secs(10);
 
 /// What the clients do.
@@ -29,7 +29,7 @@ pub struct ClientLoad {
     pub threads: u32,
     /// How long they wait for an answer.
     pub timeout: Duration,
-    /// One of so many connections stays open until the client's next burst, at most for 10 s. 0: none.
+    /// One of so many connections stays open until the client's next burst, or for about 10 s. 0: none.
     pub held_one_in: u64,
     /// The pause of a thread after each burst.
     pub pause: Duration,
@@ -132,8 +132,7 @@ impl Clients {
 struct Client {
     number: u32,
     keys: Vec<u32>,
-    /// For each key, its open connection and the start of the hold.
-    held: Vec<Option<(Connection, Instant)>>,
+    held: Vec<Option<Connection>>,
     random: Random,
     results: Vec<ConnectionResult>,
     shared: Arc<Shared>,
@@ -184,7 +183,7 @@ impl Client {
         let from = network::client(key);
         let timeout = shared.load.timeout;
         let connections = burst(key, from, &targets, &shared.timeline, timeout);
-        if let Some((held, _)) = self.held[at].take() {
+        if let Some(held) = self.held[at].take() {
             self.results.push(held.close(&shared.timeline));
         }
         for connection in connections {
@@ -194,7 +193,7 @@ impl Client {
             let one_of = shared.load.held_one_in;
             let stays_open = one_of > 0 && connection.is_open() && self.random.below(one_of) == 0;
             if stays_open && self.held[at].is_none() {
-                self.held[at] = Some((connection, Instant::now()));
+                self.held[at] = Some(connection);
             } else {
                 self.results.push(connection.close(&shared.timeline));
             }
@@ -203,9 +202,11 @@ impl Client {
 
     /// Closes the connections that have been held for [`MAX_HOLD`].
     fn close_overdue(&mut self) {
+        let timeline = &self.shared.timeline;
+        let now = timeline.now();
         for held in &mut self.held {
-            if let Some((connection, _)) = held.take_if(|(_, since)| since.elapsed() >= MAX_HOLD) {
-                self.results.push(connection.close(&self.shared.timeline));
+            if let Some(connection) = held.take_if(|it| it.result.finished + MAX_HOLD <= now) {
+                self.results.push(connection.close(timeline));
             }
         }
     }
@@ -224,7 +225,7 @@ impl Client {
 
     fn finish(mut self) -> Vec<ConnectionResult> {
         let held = self.held.drain(..).flatten();
-        let closed = held.map(|(connection, _)| connection.close(&self.shared.timeline));
+        let closed = held.map(|connection| connection.close(&self.shared.timeline));
         self.results.extend(closed);
         self.results
     }
