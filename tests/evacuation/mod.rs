@@ -248,10 +248,8 @@ impl Scene {
 
     fn open_from(&self, from: (&Host, IpAddr), port: u16) -> Ends {
         let client = self.connect_from(from, port);
-        Ends {
-            client,
-            server: self.accept(port),
-        }
+        let server = client::server_end(&client, || self.accept(port));
+        Ends { client, server }
     }
 
     /// The usual client, by IPv4.

@@ -220,10 +220,13 @@ impl Scene {
             move || client::connect_from(from.into(), to.into(), |it| it.set_reuse_address(true));
         let client = self.clients.run(connect).unwrap();
         self.listeners[family].set_nonblocking(true).unwrap();
-        let (server, _) = eventually_some("the server gets the connection", || {
-            self.listeners[family].accept().ok()
+        let server = client::server_end(&client, || {
+            let (server, _) = eventually_some("the server gets the connection", || {
+                self.listeners[family].accept().ok()
+            });
+            server.set_read_timeout(Some(client::STALL)).unwrap();
+            server
         });
-        server.set_read_timeout(Some(client::STALL)).unwrap();
         (client, server)
     }
 

@@ -41,6 +41,21 @@ pub fn connect_from(
     Ok(stream)
 }
 
+/// Returns the server's end of a client's connection through a cluster. `accept` returns the server's
+/// next connection.
+///
+/// A node whose lease lapses during its connect closes that connection, and makes another. So the
+/// client sends one byte, and this returns the connection that delivers it.
+pub fn server_end(mut client: &TcpStream, mut accept: impl FnMut() -> TcpStream) -> TcpStream {
+    client.write_all(&[0]).unwrap();
+    loop {
+        let mut server = accept();
+        if server.read(&mut [0]).unwrap() == 1 {
+            return server;
+        }
+    }
+}
+
 /// Connects and reads the name that the backend says first.
 pub fn greet(from: IpAddr, to: SocketAddr) -> io::Result<(String, TcpStream)> {
     let stream = connect(from, to)?;
